@@ -61,6 +61,7 @@ nav:
       - guides/fast-starts.md
       - guides/scaling.md
       - guides/choosing.md
+      - guides/own-compressor.md
       - guides/communication.md
   - Reference:
       - reference/glossary.md

@@ -17,6 +17,7 @@ lockstep_library(
           compress/compression_state.cpp
           compress/patterns/pattern.cpp
           compress/patterns/planned_dense.cpp
+          compress/own.cpp
           compress/registry.cpp
           compress/rules.cpp
           compress/trial.cpp
@@ -33,6 +34,7 @@ lockstep_library(
           failure/survey.cpp
           failure/symbols.cpp
           link_text.cpp
+          traffic_log.cpp
           forecast/measured_link.cpp
           forecast/registry.cpp
           forecast/wire_shares.cpp

@@ -90,6 +90,7 @@ lockstep_library(
           scaling/study_report.cpp
           scaling/tables.cpp
           scaling/traces.cpp
+          scaling/traffic.cpp
   LINKS lockstep::slurm
   PRIVATE_LINKS lockstep_hdf5)
 

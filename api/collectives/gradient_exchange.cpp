@@ -7,6 +7,7 @@
 #include <string>
 
 #include "comm/compress/compression.h"
+#include "comm/compress/own.h"
 #include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
 #include "comm/exchange_settings.h"
@@ -47,10 +48,12 @@ GradientExchange::GradientExchange(Communicator& ranks, int number, const SlotLa
   for (const Slot& slot : layout.slots())
     addresses_.push_back(static_cast<float*>(gradients_.span.data) + slot.offset);
   for (const comm::Bucket& bucket : exchange_.buckets()) bucket_ends_.push_back(bucket.last_slot);
+  const bool overlaps = config.section("exchange").boolean("overlap") &&
+                        !comm::uses_own_compressor(exchange_.compression().options());
   info_ = {
       .gradients = addresses_.data(),
       .nonfinite = exchange_.compression().any() ? static_cast<std::int64_t*>(counters_.span.data) : nullptr,
-      .overlap = config.section("exchange").boolean("overlap") ? 1 : 0,
+      .overlap = overlaps ? 1 : 0,
       .bucket_count = std::ssize(bucket_ends_),
       .bucket_ends = bucket_ends_.data()};
   order_->add_queue(number_);

@@ -5,6 +5,8 @@
 #include "api/call.h"
 #include "api/collectives/communicator.h"
 #include "comm/compress/auto_choice.h"
+#include "comm/compress/own.h"
+#include "comm/traffic_log.h"
 #include "launch/script/loop_rule.h"
 #include "launch/script/loop_settings.h"
 
@@ -69,4 +71,15 @@ extern "C" int lockstep_private_choose_compressor(const comm::StepTime* steps, s
     const comm::CompressorChoice choice = comm::choose_by_waits({steps, static_cast<std::size_t>(count)});
     reply_with(nlohmann::json{{"compressor", choice.compressor}, {"why", choice.why}}, json);
   });
+}
+
+/// For the Python package: see comm/compress/own.h and comm/traffic_log.h.
+extern "C" void lockstep_private_serve_compressor(comm::CompressorServer server) {
+  comm::set_compressor_server(server);
+}
+
+extern "C" std::int64_t lockstep_private_host_bytes() { return comm::process_traffic().host_bytes; }
+
+extern "C" void lockstep_private_log_traffic(int rank, std::int64_t bytes) {
+  comm::log_step_traffic(rank, bytes);
 }

@@ -106,6 +106,7 @@ void resolve_points(Study& study, const cxxopts::ParseResult& words, const std::
     const trainer::RunPlan plan = trainer::require_plan(own, {.ranks = point.ranks});
     if (point.ranks > 1) scaling::check_period(own, plan.sync.interval(), most_steps);
     point.sync = {plan.sync.name, own.part_name("compress"), plan.sync.interval()};
+    point.compressor_hash = compressor_hash(own);
     if (point.sync.compressor == "none" && !own.section("compress").texts("rules").empty())
       point.sync.compressor = "by compress.rules";
     trainer::require_plan(config_with(scaling::point_settings(config, point)), {.ranks = point.ranks});

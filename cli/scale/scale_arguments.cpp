@@ -167,7 +167,9 @@ cxxopts::Options scale_usage() {
        "scaling mode: strong (fixed global batch size), weak (fixed batch size per rank) or both (default: "
        "strong if the config sets batch.global, otherwise weak)",
        cxxopts::value<std::string>())  //
-      ("sweep", "also compare values of a setting, e.g. --sweep allreduce.name=ring,shared",
+      ("sweep",
+       "also compare values of a setting, e.g. --sweep allreduce.name=ring,shared, or of a placeholder "
+       "{NAME} in a script's command",
        cxxopts::value<std::vector<std::string>>())  //
       ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>());
   add_forecast_options(options);

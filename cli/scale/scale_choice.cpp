@@ -5,6 +5,7 @@
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
 #include "tools/scaling/run_times.h"
+#include "tools/scaling/script_study.h"
 #include "trainer/metric/criterion.h"
 #include "trainer/setup/parts.h"
 
@@ -63,8 +64,15 @@ void plan_choice(const ScaleRequest& request, const Config& config, scaling::Wan
   const int ranks = wanted.ranks.front();
   if (wanted.settings.empty())
     wanted.settings = ladder(ranks, rule_groups(request, own, ranks), !request.script.empty());
+  // The baseline has the first value of each of the script's arguments.
+  SettingList arguments = wanted.settings.front();
+  std::erase_if(arguments,
+                [&](const std::string& each) { return !scaling::is_argument(request.script, each); });
+  all.front().insert(all.front().end(), arguments.begin(), arguments.end());
   for (const SettingList& each : wanted.settings)
-    if (each != all.front()) all.push_back(each);
+    if (!std::ranges::is_permutation(each, all.front()) &&
+        !(each == arguments && own.part_name("compress") == "none"))
+      all.push_back(each);
   const SettingList exact = exact_settings(own);
   for (SettingList& each : all) each.insert(each.begin(), exact.begin(), exact.end());
   wanted.settings = std::move(all);

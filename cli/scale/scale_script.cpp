@@ -21,6 +21,7 @@
 #include "launch/script/loop_settings.h"
 #include "launch/script/script_command.h"
 #include "tools/scaling/launch/script_launch.h"
+#include "tools/scaling/script_study.h"
 #include "trainer/metric/target.h"
 
 namespace lockstep::cli {
@@ -100,7 +101,12 @@ scaling::Wanted script_points(const ScaleRequest& request, const ScriptSettings&
   if (wanted.modes.back() == scaling::Mode::weak && wanted.batch % smallest != 0)
     throw Error(Fault::config, fmt::format("batch.global is not a multiple of {} ranks", smallest),
                 "for weak scaling, set batch.per_rank");
-  for (const auto& swept : wanted.settings) static_cast<void>(launch::with_script_settings(config, swept));
+  for (const auto& swept : wanted.settings)
+    for (const std::string& each : scaling::without_arguments(request.script, swept))
+      if (const std::string key = each.substr(0, each.find('='));
+          key.find('.') == std::string::npos && key != "preset" && key != "sync")
+        throw Error(Fault::config, "--sweep " + excerpt(key) + " is neither a setting nor a placeholder",
+                    "to vary an argument, write {" + excerpt(key) + "} in the script's command");
   return wanted;
 }
 
@@ -115,6 +121,12 @@ int script_threads() {
 }
 
 }  // namespace
+
+std::string compressor_hash(const Config& config) {
+  const std::string name = config.untracked().part("compress", "own").text("class");
+  if (name.empty()) return "";
+  return fmt::format("{:08x}", name_hash(regular_file_text(name.substr(0, name.rfind(':')))) >> 32);
+}
 
 bool is_script_command(const std::vector<std::string>& words) {
   if (words.empty()) return false;
@@ -166,7 +178,9 @@ scaling::Study plan_script_study(const ScaleRequest& request) {
   const Config config = launch::with_script_settings(launch::default_loop_config(), settings.loop);
   for (scaling::Point& point : study.points) {
     point.batch_is_known = batch_is_known;
-    const Config own = config.with(point.settings);
+    const Config own =
+        launch::with_script_settings(config, scaling::without_arguments(script.command, point.settings));
+    point.compressor_hash = compressor_hash(own);
     const nlohmann::json rule = launch::loop_rule(own, point.ranks, false);
     point.sync = {own.part_name("sync"), own.part_name("compress"),
                   rule.is_null() ? 1 : rule.value("period", 1)};

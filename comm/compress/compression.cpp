@@ -2,6 +2,7 @@
 #include <set>
 
 #include "comm/compress/compression_entry.h"
+#include "comm/compress/own.h"
 #include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
 #include "comm/note.h"
@@ -129,9 +130,9 @@ void Compression::add_group(Entry& entry, const Bucket& bucket, const std::strin
                                   .period = options_.period,
                                   .algorithm = payload_algorithm(options_.algorithm.get(), topology),
                                   .topology = topology};
-  const auto& row = compressors().row(name);
+  const auto& row = compressor_row(name);
   const Options settings = options_.settings ? options_.settings(name) : Options::of(row.settings);
-  auto compressor = compressors().create(name, settings, context);
+  auto compressor = row.make(settings, context);
   const bool largest = entry.groups.empty() || context.group.count > entry.groups.front()->group().count;
   if (largest) entry.report.compressor = name;
   exact_steps_ = std::max(exact_steps_, warm_up_steps(row.traits.start, options_));

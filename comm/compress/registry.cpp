@@ -1,4 +1,5 @@
 // The table of compressors.
+#include "comm/compress/own.h"
 #include "comm/compress/rows.h"
 #include "core/error.h"
 
@@ -28,7 +29,7 @@ const CompressorRegistry& compressors() {
 }
 
 bool fits(std::string_view compressor, const Momentum& momentum) {
-  const auto& row = compressors().row(compressor);
+  const auto& row = compressor_row(compressor);
   if (row.fits == nullptr) return momentum.kind != MomentumKind::frozen;
   CompressorContext context;
   context.momentum = momentum;

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "comm/compress/compressor.h"
+#include "comm/compress/own.h"
 #include "core/error.h"
 
 namespace lockstep::comm {
@@ -28,7 +29,7 @@ SlotRules::SlotRules(const CompressionOptions& options)
                   "write, for example, \"head.*=none\"");
     }
     const std::string name = rule.substr(equal + 1);
-    static_cast<void>(compressors().row(name));
+    static_cast<void>(compressor_row(name));
     if (name == "auto") {
       throw Error(Fault::config, "compression rule '" + rule + "' cannot use 'auto'",
                   "use a specific compressor in the rule; only compress.name may be auto");

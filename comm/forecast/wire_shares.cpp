@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "comm/compress/compressor.h"
+#include "comm/compress/own.h"
 #include "comm/compress/rules.h"
 #include "core/error.h"
 
@@ -64,6 +65,9 @@ class Probe {
 WireShares wire_shares(const SlotLayout& layout, const Bucket& bucket, const CompressionOptions& options) {
   constexpr double kBytes = sizeof(float);
   if (!options.any()) return {.summed = kBytes * static_cast<double>(bucket.range.count)};
+  if (uses_own_compressor(options))
+    throw Error(Fault::config, "cannot forecast your own compressor, whose bytes are unknown in advance",
+                "measure it with `lockstep scale`");
   if (options.name == "auto")
     throw Error(Fault::config, "cannot forecast compressor 'auto', which needs to benchmark a real link",
                 "choose a specific compressor, for example --set compress.name=int8");

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "comm/compress/compressor.h"
+#include "comm/compress/own.h"
 #include "comm/compress/rules.h"
 #include "comm/compress/sparse.h"
 #include "core/random.h"
@@ -19,7 +20,7 @@ namespace {
 constexpr std::int64_t kPayloadAlignment = 16;  // as codecs require
 
 RowTraits<Compressor> message_traits(const std::string& compressor) {
-  if (const auto& row = compressors().row(compressor); row.traits.format != nullptr) return row.traits;
+  if (const auto& row = compressor_row(compressor); row.traits.format != nullptr) return row.traits;
   throw Error(Fault::config, "compressor '" + compressor + "' cannot compress parameter deltas",
               "set compress.name to int8 or topk");
 }
@@ -31,7 +32,7 @@ std::vector<TensorFormat> tensor_formats(const SlotLayout& layout, const Compres
   for (const auto& [name, slots] : SlotRules(options).deal(layout.slots())) {
     if (name == "none" || name == "auto") continue;
     const Options settings =
-        options.settings ? options.settings(name) : Options::of(compressors().row(name).settings);
+        options.settings ? options.settings(name) : Options::of(compressor_row(name).settings);
     for (const Slot* slot : slots) {
       if (slot->stored_count == 0) continue;
       const TensorFormat format = message_traits(name).format(settings, *slot);

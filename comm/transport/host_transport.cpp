@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "comm/allreduce/schedule.h"
+#include "comm/traffic_log.h"
 
 namespace lockstep::comm {
 
@@ -60,6 +61,7 @@ Error HostTransport::other_call(const Operation& operation, int peer) {
 void HostTransport::count(std::int64_t messages, std::int64_t bytes) noexcept {
   messages_ += messages;
   bytes_ += bytes;
+  process_traffic().host_bytes += bytes;
 }
 
 bool HostTransport::has_stages() {

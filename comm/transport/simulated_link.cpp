@@ -19,6 +19,7 @@
 #include "comm/collectives.h"
 #include "comm/link_text.h"
 #include "comm/mailbox.h"
+#include "comm/traffic_log.h"
 #include "core/error.h"
 #include "core/system/launcher.h"
 
@@ -33,7 +34,10 @@ std::int64_t link_clock_ns() {
 /// For each simulated node, the time until which its link is busy in each direction.
 struct LinkClocks {
   static constexpr std::size_t kMostNodes = 4096;
-  std::array<std::atomic<std::int64_t>, kMostNodes> out, in;
+  struct Ports {
+    std::array<std::atomic<std::int64_t>, kMostNodes> out, in;
+  };
+  Ports real, alone;  ///< the second in the time of ProcessTraffic::link_ns
 };
 
 std::string clocks_file(std::int64_t name) { return "/lockstep-link-" + std::to_string(name); }
@@ -78,7 +82,9 @@ struct SimulatedNetwork {
   }
 
   /// Occupies both links with a message that was ready at `ready_ns`, and returns when it arrives.
-  [[nodiscard]] std::int64_t arrival_ns(int from, int to, std::int64_t bytes, std::int64_t ready_ns) const {
+  [[nodiscard]] std::int64_t arrival_ns(LinkClocks::Ports& links, int from, int to, std::int64_t bytes,
+                                        std::int64_t ready_ns) const {
+    if (!crosses(from, to)) return ready_ns;
     const auto duration_ns = static_cast<std::int64_t>(1e9 * link.s_per_byte * static_cast<double>(bytes));
     const auto occupy = [&](auto& ports, int rank) {
       auto& busy = ports[static_cast<std::size_t>(nodes[static_cast<std::size_t>(rank)]) % ports.size()];
@@ -86,7 +92,7 @@ struct SimulatedNetwork {
       while (!busy.compare_exchange_weak(before, std::max(before, ready_ns) + duration_ns)) continue;
       return std::max(before, ready_ns) + duration_ns;
     };
-    return std::max(occupy(clocks->out, from), occupy(clocks->in, to)) +
+    return std::max(occupy(links.out, from), occupy(links.in, to)) +
            static_cast<std::int64_t>(1e9 * link.latency_s);
   }
 };
@@ -112,8 +118,8 @@ class SimulatedTransport final : public Transport {
   }
   [[nodiscard]] Traffic traffic() const noexcept override { return {messages_, bytes_}; }
 
-  /// A message starts when both ends have posted it, as in MPI's rendezvous protocol. So each receiver on
-  /// another node also gets the time at which the sender posted.
+  /// A message starts when both ends have posted it, as in MPI's rendezvous protocol. So each receiver
+  /// also gets the time at which the sender posted.
   void transfer(std::span<const Send> sends, std::span<const Recv> receives, const Operation& operation,
                 Stream& stream) override {
     const auto times = std::make_shared<Times>();
@@ -122,38 +128,49 @@ class SimulatedTransport final : public Transport {
     for (const Send& send : sends) {
       if (send.data.count == 0) continue;
       sent = {sent.messages + 1, sent.bytes + static_cast<std::int64_t>(send.data.bytes())};
-      if (network_->crosses(rank(), send.to)) outgoing[send.to] = 0;
+      outgoing[send.to] = 0;
     }
     for (const Recv& receive : receives)
-      if (receive.data.count > 0 && network_->crosses(receive.from, rank()))
+      if (receive.data.count > 0)
         times->incoming[receive.from].bytes += static_cast<std::int64_t>(receive.data.bytes());
     std::vector<Send> all_sends(sends.begin(), sends.end());
     std::vector<Recv> all_receives(receives.begin(), receives.end());
-    for (const auto& [peer, unused] : outgoing) all_sends.push_back({peer, stamp(times->posted_ns)});
-    for (auto& [peer, each] : times->incoming) all_receives.push_back({peer, stamp(each.posted_ns)});
-    stream.host([times] { times->posted_ns = link_clock_ns(); });
+    for (const auto& [peer, unused] : outgoing) all_sends.push_back({peer, stamp(times->posted)});
+    for (auto& [peer, each] : times->incoming) all_receives.push_back({peer, stamp(each.posted)});
+    stream.host([times] { times->posted = {link_clock_ns(), process_traffic().link_ns}; });
     real_->transfer(all_sends, all_receives, operation, stream);
     stream.host([this, times, sent] {
-      std::int64_t last_ns = 0;
+      Stamp last;
       for (const auto& [peer, each] : times->incoming) {
-        const std::int64_t ready_ns = std::max(each.posted_ns, times->posted_ns);
-        last_ns = std::max(last_ns, network_->arrival_ns(peer, rank(), each.bytes, ready_ns));
+        const auto arrive = [&, from = peer, &message = each](LinkClocks::Ports& links,
+                                                              std::int64_t Stamp::*clock) {
+          const std::int64_t ready_ns = std::max(message.posted.*clock, times->posted.*clock);
+          last.*clock =
+              std::max(last.*clock, network_->arrival_ns(links, from, rank(), message.bytes, ready_ns));
+        };
+        arrive(network_->clocks->real, &Stamp::real_ns);
+        arrive(network_->clocks->alone, &Stamp::alone_ns);
       }
-      wait_for_arrival(last_ns);
+      process_traffic().link_ns = std::max(process_traffic().link_ns.load(), last.alone_ns);
+      wait_for_arrival(last.real_ns);
       messages_ += sent.messages;
       bytes_ += sent.bytes;
     });
   }
 
  private:
+  struct Stamp {
+    std::int64_t real_ns = 0, alone_ns = 0;
+  };
   struct Incoming {
-    std::int64_t bytes = 0, posted_ns = 0;
+    std::int64_t bytes = 0;
+    Stamp posted;
   };
   struct Times {
-    std::int64_t posted_ns = 0;
+    Stamp posted;
     std::map<int, Incoming> incoming;  ///< by sender
   };
-  static FlatSpan stamp(std::int64_t& time_ns) { return {&time_ns, 1, Dtype::i64, Device{}}; }
+  static FlatSpan stamp(Stamp& times) { return {&times, 2, Dtype::i64, Device{}}; }
 
   std::unique_ptr<Transport> real_;
   std::shared_ptr<const SimulatedNetwork> network_;
@@ -182,8 +199,8 @@ class SimulatedWorld final : public World {
     std::unique_ptr<Mailbox> made = real_.mailbox(deadline_s);
     made->set_delay(
         {link_clock_ns, [network = network_, me = rank()](const Mail& mail, std::int64_t sent_ns) {
-           if (!network->crosses(mail.from, me)) return;
-           wait_for_arrival(network->arrival_ns(mail.from, me, 8 * std::ssize(mail.words), sent_ns));
+           wait_for_arrival(network->arrival_ns(network->clocks->real, mail.from, me,
+                                                8 * std::ssize(mail.words), sent_ns));
          }});
     return made;
   }

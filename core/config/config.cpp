@@ -69,6 +69,11 @@ bool apply_entry(const YamlLeaf& leaf, const KnownKeys& known, GivenMap& given) 
 /// Replaces an alias in `key` by the name of its row, and selects what the alias implies.
 void resolve_alias(const std::string& key, const KnownKeys& known, GivenMap& given) {
   if (known.at(key).setting != nullptr) return;
+  if (const KindSchema& kind = *known.at(key).kind;
+      names_own_class(kind, read_text(given[key].value).value_or(""))) {
+    given[kind.kind + ".own.class"] = given[key];
+    given[key].value = "own";
+  }
   const std::span<const RowAlias> aliases = known.at(key).kind->aliases;
   const auto found = std::ranges::find(aliases, read_text(given[key].value).value_or(""), &RowAlias::alias);
   if (found == aliases.end()) return;

@@ -88,6 +88,11 @@ std::string KnownKeys::mapping_of(const YamlLeaf& leaf) const {
   return "";
 }
 
+bool names_own_class(const KindSchema& kind, std::string_view name) {
+  return name.find(".py:") != std::string_view::npos &&
+         std::ranges::count(kind.rows, "own", &RowSchema::name) > 0;
+}
+
 void KnownKeys::check(const std::string& key, const Given& given) const {
   const KnownKey& known = keys_.at(key);
   if (known.setting != nullptr) {
@@ -102,12 +107,15 @@ void KnownKeys::check(const std::string& key, const Given& given) const {
   for (const RowAlias& each : known.kind->aliases) {
     if (name == each.alias) return;
   }
+  if (names_own_class(*known.kind, name.value_or(""))) return;
   const Error error = unknown_name(known.kind->kind, name.value_or(given.value), names);
   const std::string part = part_with_settings(name.value_or(""), names);
   throw Error(Fault::config, given.origin + ": " + error.what(),
-              part.empty() ? error.hint()
-                           : "give only the name '" + part + "' and set its options separately: " +
-                                 known.kind->kind + "." + part + ".KEY=VALUE");
+              names_own_class(*known.kind, name.value_or("") + ":")
+                  ? "add the name of the class: FILE.py:Class"
+              : part.empty() ? error.hint()
+                             : "give only the name '" + part + "' and set its options separately: " +
+                                   known.kind->kind + "." + part + ".KEY=VALUE");
 }
 
 Error KnownKeys::unknown(const YamlLeaf& leaf) const {

@@ -44,4 +44,7 @@ class KnownKeys {
   std::set<std::string, std::less<>> scopes_;  ///< every proper prefix of a key, and every part
 };
 
+/// Whether `name` is FILE.py:Class, which stands for the row `own` of this kind with that as its `class`.
+[[nodiscard]] bool names_own_class(const KindSchema& kind, std::string_view name);
+
 }  // namespace lockstep

@@ -57,12 +57,18 @@ std::string CodeFreezer::freeze(const Job& job, const std::string& earlier) cons
   std::vector<std::string> outputs{job.run_directory, launch::checkpoint_directory(job.checkpoints)};
   std::erase(outputs, "");
   std::set<std::string> arguments(job.script.begin(), job.script.end());
-  for (const SweepTask& task : job.sweep) arguments.insert(task.script.begin(), task.script.end());
+  std::vector<std::vector<std::string>> settings{job.settings,
+                                                 job.study};  // they may name a compressor's file
+  for (const SweepTask& task : job.sweep) {
+    arguments.insert(task.script.begin(), task.script.end());
+    settings.push_back(task.settings);
+  }
   const nlohmann::json reply =
       ask_freezer(script_, interpreters_,
                   {{"directory", job.folder},
                    {"command", job.script},
                    {"arguments", arguments},
+                   {"settings", settings},
                    {"outputs", outputs},
                    {"earlier", earlier.empty() ? "" : std::filesystem::absolute(earlier).string()},
                    {"in_container", job.has_container()}});

@@ -4,6 +4,7 @@
 #include <ranges>
 
 #include "launch/script/loop_settings.h"
+#include "tools/scaling/script_study.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/setup/compression.h"
 
@@ -28,6 +29,8 @@ const scaling::Point& point_with_model(const scaling::Study& study) {
 Config script_config(const scaling::Study& study, const std::vector<std::string>& overrides) {
   std::vector<std::string> own = study.script ? study.script->settings : std::vector<std::string>{};
   own.insert(own.end(), overrides.begin(), overrides.end());
+  if (study.script && own != scaling::without_arguments(study.script->command, own))
+    throw Error(Fault::config, "a sweep over a script's arguments cannot be forecast", "omit --forecast");
   std::erase_if(own, [](const std::string& setting) {
     return setting.starts_with("batch.global=") || setting.starts_with("batch.per_rank=");
   });

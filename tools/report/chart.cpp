@@ -138,7 +138,7 @@ std::vector<Pen> pens_of(const LineChart& chart) {
   std::vector<Pen> pens;
   std::size_t kind = 0;
   for (const Line& line : chart.lines) {
-    if (line.ideal) {
+    if (line.ideal || line.hidden) {
       pens.emplace_back();
     } else if (line.forecast && !pens.empty()) {
       pens.push_back({.colour = pens.back().colour, .dashes = "6 4"});
@@ -146,7 +146,8 @@ std::vector<Pen> pens_of(const LineChart& chart) {
       pens.push_back(shared_pen(chart, line));
     } else {
       pens.push_back({kind, kColours[kind % kColours.size()],
-                      chart.solid ? "none" : kDashes[kind % kDashes.size()], line.dots});
+                      chart.solid ? "none" : kDashes[(kind + kind / kColours.size()) % kDashes.size()],
+                      line.dots});
       ++kind;
     }
   }
@@ -164,7 +165,7 @@ std::string drawn(const Line& line, const Pen& pen, const Axis& x, const Axis& y
     path += fmt::format("{}{:.1f} {:.1f}", path.empty() ? "M" : "L", px, py);
     upper += fmt::format("{}{:.1f} {:.1f}", upper.empty() ? "M" : "L", px, high);
     lower.insert(0, fmt::format("L{:.1f} {:.1f}", px, low));
-    if (interval && !line.forecast)
+    if (interval && !line.forecast && !line.band)
       marks += fmt::format("<path d=\"M{:.1f} {:.1f}V{:.1f}\" stroke=\"{}\" stroke-width=\"1.5\"/>", px, low,
                            high, pen.colour);
     if (pen.marks) marks += mark(pen.kind, px, py, pen.colour);
@@ -173,7 +174,7 @@ std::string drawn(const Line& line, const Pen& pen, const Axis& x, const Axis& y
                                        upper, lower, pen.colour);
   return fmt::format(
       "{}<path d=\"{}\" fill=\"none\" stroke=\"{}\" stroke-width=\"{}\" stroke-dasharray=\"{}\"/>{}\n",
-      line.forecast ? band : "", path, pen.colour, line.ideal ? 1 : 2, pen.dashes, marks);
+      line.forecast || line.band ? band : "", path, pen.colour, line.ideal ? 1 : 2, pen.dashes, marks);
 }
 
 /// Below the figure, because names can be long. Advances `y`.
@@ -228,6 +229,7 @@ std::string svg(const LineChart& chart) {
   double bottom = kHeight + 12;
   for (const Line& entry : chart.legend) text += legend_entry(entry, shared_pen(chart, entry), bottom);
   for (std::size_t line = 0; line < pens.size(); ++line) {
+    if (chart.lines[line].hidden) continue;
     text += drawn(chart.lines[line], pens[line], x, y);
     if (!chart.lines[line].name.empty()) text += legend_entry(chart.lines[line], pens[line], bottom);
   }

@@ -24,6 +24,8 @@ struct Line {
   bool forecast = false;
   /// Indices of the colour and of the marker, for lines that share them. By default, each line has its own.
   int colour = -1, marker = -1;
+  bool band = false;    ///< draw its intervals as a band
+  bool hidden = false;  ///< it only extends the axes, so that panels share them
 };
 
 enum class YScale : std::uint8_t {

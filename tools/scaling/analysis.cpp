@@ -118,11 +118,19 @@ Row row_of(const Study& study, const Curve& curve, const Point& reference, const
   row.exposed_ms = exposed(point);
   if (std::ranges::all_of(point.launches, [](const Launch& launch) { return launch.wire_bytes > 0; }))
     row.wire_bytes = mean(point.launches, &Launch::wire_bytes);
+  row.mean_wire_bytes = mean(point.launches, &Launch::mean_wire_bytes);
+  row.link_ms = mean(point.launches, &Launch::link_ms);
   if (point.flops_per_sample > 0) row.flops_per_s = point.flops_per_sample * row.samples_per_s;
   row.other_cores = mean(point.launches, &Launch::other_cores);
   row.idle_cores = mean(point.launches, &Launch::idle_cores);
   row.training = training_time(study, point, point.batch, row.step_ms.value);
-  if (row.apart) return row;
+  if (row.apart) {  // the traced steps are no whole periods, so the wait is what their work leaves of a step
+    Phases& work = row.phases;
+    work = mean(point.launches, &Launch::phases,
+                {&Phases::data, &Phases::forward, &Phases::backward, &Phases::update});
+    work.exposed = std::max(0.0, row.step_ms.value - work.data - work.forward - work.backward - work.update);
+    return row;
+  }
   add_trace_means(reference, point.launches, row);
   add_factors(reference, row);
   return row;

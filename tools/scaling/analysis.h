@@ -59,16 +59,16 @@ struct Row {
   bool apart = false;
   bool lossy = false;  ///< a compressor or relaxed rule may slow convergence
   Synchronisation sync;
-  double ratio = 1;              ///< ranks / ranks of the reference
-  Estimate step_ms;              ///< over launches
-  double p95_ms = 0;             ///< mean over launches
-  double mean_ms = kUnknown;     ///< see Launch
-  double samples_per_s = 0;      ///< derived from step_ms; NaN if the batch size is unknown
-  Estimate speedup;              ///< throughput relative to the reference
-  Estimate efficiency;           ///< speedup / ratio
-  Estimate serial_fraction;      ///< Karp-Flatt metric
-  Estimate exposed_ms;           ///< exposed communication time per step; see Launch
-  double wire_bytes = kUnknown;  ///< sent by rank 0 per step
+  double ratio = 1;           ///< ranks / ranks of the reference
+  Estimate step_ms;           ///< over launches
+  double p95_ms = 0;          ///< mean over launches
+  double mean_ms = kUnknown;  ///< see Launch
+  double samples_per_s = 0;   ///< derived from step_ms; NaN if the batch size is unknown
+  Estimate speedup;           ///< throughput relative to the reference
+  Estimate efficiency;        ///< speedup / ratio
+  Estimate serial_fraction;   ///< Karp-Flatt metric
+  Estimate exposed_ms;        ///< exposed communication time per step; see Launch
+  double wire_bytes = kUnknown, mean_wire_bytes = kUnknown, link_ms = kUnknown;  ///< see Launch
   double flops_per_s = kUnknown;
   TrainingTime training;
   ToTarget target;

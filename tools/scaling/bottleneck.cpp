@@ -98,7 +98,7 @@ std::string slow_sums(const Row& row) {
             " ms shorter; that differs from the wait because they still synchronise, and because overlapped "
             "communication slows computation";
   const double wire = row.point->launches.front().wire_bytes;
-  if (wire > 0) text += fmt::format(". Rank 0 sends {:.3g} MB per step", wire / 1e6);
+  if (wire > 0) text += fmt::format(". A rank sends {:.3g} MB per step", wire / 1e6);
   if (row.of_script)
     return text +
            ". Measure the network with `lockstep doctor`. Try larger batches, gradient accumulation under "

@@ -4,6 +4,7 @@
 #include <spdlog/fmt/ranges.h>
 
 #include <algorithm>
+#include <array>
 #include <cmath>
 
 #include "launch/shell_text.h"
@@ -21,6 +22,8 @@ constexpr double kLossTolerance = 0.02, kLossShare = 0.05;
 constexpr double kMetricShare = 0.005;  // for other metrics, such as accuracy
 /// A training is ended early if it is this many tolerances behind the baseline at half as many steps.
 constexpr double kHopelessGap = 3;
+/// The chance that a study approves any candidate whose gap exceeds the tolerance.
+constexpr double kFalseApprovals = 0.05;
 
 enum class Standing {
   failed,
@@ -37,7 +40,7 @@ enum class Standing {
 struct Candidate {
   const Point* point;
   std::size_t pairs = 0;  ///< the seeds that both it and the baseline have trained with
-  Estimate gap = {};      ///< of the final value; positive is worse
+  Estimate gap = {};      ///< the larger of those of the best and the final value; positive is worse
   Estimate speedup = {};  ///< of the time to the target
   Standing standing = Standing::undecided;
 };
@@ -51,23 +54,80 @@ double final_value(const TargetRun& run) {
   return run.evaluations.empty() || run.ended_early ? kUnknown : run.evaluations.back().value;
 }
 
-double tolerance_of(const Study& study) {
-  const std::vector<TargetRun>& runs = baseline_of(study).target_runs;
-  if (study.tolerance > 0 || runs.empty()) return study.tolerance;
-  const double size = std::abs(final_value(runs.front()));
-  return study.metric.ends_with("loss") ? std::min(kLossTolerance, kLossShare * size) : kMetricShare * size;
-}
-
-/// Whether two seeds have given the same curve, as with a script that sets its own.
-bool ignores_seeds(const Study& study) {
-  return std::ranges::any_of(study.points, [](const Point& point) {
-    const std::vector<TargetRun>& runs = point.target_runs;
-    return runs.size() > 1 && !runs[0].evaluations.empty() &&
-           std::ranges::equal(runs[0].evaluations, runs[1].evaluations, {}, &TimedValue::value,
-                              &TimedValue::value);
+/// Each evaluation counts as the median of itself and its neighbours, so that one outlier is not the best.
+auto best_evaluation(const Study& study, const TargetRun& run) {
+  const std::vector<TimedValue>& all = run.evaluations;
+  return std::ranges::min_element(all, {}, [&](const TimedValue& each) {
+    const double own = sign_of(study) * each.value;
+    if (&each == &all.front() || &each == &all.back()) return std::pair(own, own);
+    const std::array near{sign_of(study) * (&each - 1)->value, own, sign_of(study) * (&each + 1)->value};
+    return std::pair(report::median(near), own);
   });
 }
 
+double best_value(const Study& study, const TargetRun& run) {
+  return std::isnan(final_value(run)) ? kUnknown : best_evaluation(study, run)->value;
+}
+
+double tolerance_of(const Study& study) {
+  const std::vector<TargetRun>& runs = baseline_of(study).target_runs;
+  if (study.tolerance > 0 || runs.empty()) return study.tolerance;
+  const double size = std::abs(best_value(study, runs.front()));
+  return study.metric.ends_with("loss") ? std::min(kLossTolerance, kLossShare * size) : kMetricShare * size;
+}
+
+/// What makes the trainings of one setting differ.
+enum class Noise { seeds, arithmetic, nothing };
+
+/// A script that sets its own seed begins each training with the same losses. Equal evaluations would not
+/// show that, because accuracies tie by chance.
+Noise noise_of(const Study& study) {
+  constexpr double kRounding = 1e-4;
+  const auto is_close = [](double one, double other) {
+    return std::abs(one - other) <= kRounding * std::abs(one);
+  };
+  bool has_pairs = false, all_equal = true;
+  for (const Point& point : study.points) {
+    for (std::size_t seed = 1; seed < point.target_runs.size(); ++seed) {
+      const TargetRun &first = point.target_runs.front(), &run = point.target_runs[seed];
+      if (std::isnan(final_value(first) + final_value(run))) continue;
+      if (first.losses.size() < 2 || first.losses.size() != run.losses.size() ||
+          !std::equal(first.losses.begin(), first.losses.end() - 1, run.losses.begin(), is_close))
+        return Noise::seeds;
+      has_pairs = true;
+      all_equal = all_equal && first.losses == run.losses && final_value(first) == final_value(run);
+    }
+  }
+  return !has_pairs ? Noise::seeds : all_equal ? Noise::nothing : Noise::arithmetic;
+}
+
+double bound(const Estimate& each, double limit) { return std::isnan(limit) ? each.value : limit; }
+
+/// A t-test. Each of the `contenders` is tested after each seed from the third, so all these tests share
+/// kFalseApprovals.
+bool is_gap_proven(const Study& study, const Candidate& candidate, std::ptrdiff_t contenders) {
+  const Estimate& gap = candidate.gap;
+  const double margin = tolerance_of(study) - gap.value, freedom = static_cast<double>(candidate.pairs) - 1;
+  if (!(gap.high > gap.value)) return margin >= 0;
+  if (gap.high > tolerance_of(study)) return false;
+  const double error = (gap.high - gap.value) / report::student_limit(freedom);
+  const std::size_t tests = std::max<std::size_t>(candidate.pairs, kMostChoiceSeeds) - kFewestRepeats + 1;
+  return 0.5 * report::student_tail(margin / error, freedom) * static_cast<double>(tests) *
+             static_cast<double>(contenders) <=
+         kFalseApprovals;
+}
+
+/// Whether it has the trainings that a verdict needs. Without any noise, one is the run that the user would
+/// get.
+bool has_enough_seeds(const Study& study, const Candidate& candidate) {
+  return candidate.pairs >= (noise_of(study) == Noise::nothing ? 1 : kFewestRepeats);
+}
+
+bool baseline_reaches_target(const Study& study) {
+  return study.target.empty() || std::ranges::all_of(baseline_of(study).target_runs, &TargetRun::reached);
+}
+
+/// Returns why a candidate is out, or Standing::undecided.
 Standing standing_of(const Study& study, const Candidate& candidate) {
   const Point& point = *candidate.point;
   const auto any = [&](auto has) { return std::ranges::any_of(point.target_runs, has); };
@@ -76,21 +136,12 @@ Standing standing_of(const Study& study, const Candidate& candidate) {
   if (!is_worth_training(study, point)) return Standing::no_faster;
   if (any(&TargetRun::diverged)) return Standing::diverged;
   if (any(&TargetRun::ended_early)) return Standing::ended_early;
-  // If the seed is fixed, the one training is the run that the user would get.
-  const bool is_exact = ignores_seeds(study);
-  if (!is_exact && candidate.pairs < kFewestRepeats) return Standing::undecided;
-  const auto bound = [](const Estimate& each, double limit) {
-    return std::isnan(limit) ? each.value : limit;
-  };
-  const Estimate &gap = candidate.gap, &speedup = candidate.speedup;
-  if (bound(gap, gap.low) > tolerance_of(study)) return Standing::worse;
-  if (!study.target.empty() && !std::ranges::all_of(baseline_of(study).target_runs, &TargetRun::reached))
-    return Standing::undecided;
+  if (!has_enough_seeds(study, candidate)) return Standing::undecided;
+  if (bound(candidate.gap, candidate.gap.low) > tolerance_of(study)) return Standing::worse;
+  if (!baseline_reaches_target(study)) return Standing::undecided;
   if (!study.target.empty() && !std::ranges::all_of(point.target_runs, &TargetRun::reached))
     return Standing::missed;
-  if (speedup.value < kLeastSpeedup) return Standing::not_sooner;
-  const bool is_proven = bound(gap, gap.high) <= tolerance_of(study) && bound(speedup, speedup.low) > 1;
-  return is_proven ? Standing::approved : Standing::undecided;
+  return candidate.speedup.value < kLeastSpeedup ? Standing::not_sooner : Standing::undecided;
 }
 
 /// Returns the candidates in the order of the ladder.
@@ -102,7 +153,9 @@ std::vector<Candidate> candidates_of(const Study& study) {
     Candidate candidate{&point, std::min(base.size(), point.target_runs.size())};
     std::vector<double> gaps, speedups;
     for (std::size_t seed = 0; seed < candidate.pairs; ++seed) {
-      const double gap = sign_of(study) * (final_value(point.target_runs[seed]) - final_value(base[seed]));
+      const TargetRun& run = point.target_runs[seed];
+      const double gap = std::max(sign_of(study) * (final_value(run) - final_value(base[seed])),
+                                  sign_of(study) * (best_value(study, run) - best_value(study, base[seed])));
       if (std::isnan(gap)) continue;
       gaps.push_back(gap);
       speedups.push_back(base[seed].seconds / point.target_runs[seed].seconds);
@@ -112,6 +165,12 @@ std::vector<Candidate> candidates_of(const Study& study) {
     candidate.standing = standing_of(study, candidate);
     candidates.push_back(candidate);
   }
+  const std::ptrdiff_t contenders = std::ranges::count(candidates, Standing::undecided, &Candidate::standing);
+  for (Candidate& each : candidates)
+    if (each.standing == Standing::undecided && has_enough_seeds(study, each) &&
+        baseline_reaches_target(study) && is_gap_proven(study, each, contenders) &&
+        bound(each.speedup, each.speedup.low) > 1)
+      each.standing = Standing::approved;
   return candidates;
 }
 
@@ -145,6 +204,8 @@ std::string standing_text(const Candidate& candidate) {
     case Standing::failed:
       return "dropped: " + failure.substr(0, failure.find('\n'));
     case Standing::no_faster:
+      if (!candidate.point->unused_settings.empty())
+        return "dropped: " + settings_text(candidate.point->unused_settings) + " has no effect";
       return "dropped: saves under 10 % of a step";
     case Standing::diverged:
       return "rejected: diverged";
@@ -165,7 +226,7 @@ std::string standing_text(const Candidate& candidate) {
 }
 
 std::string result_text(const Study& study, const Candidate& candidate) {
-  return fmt::format("reaches the target {} times as fast, with a gap of {} in the final {}",
+  return fmt::format("reaches the target {} times as fast, with a gap of {} in the {}",
                      estimate_text(candidate.speedup), gap_text(study, candidate.gap),
                      metric_text(study.metric));
 }
@@ -175,8 +236,7 @@ std::string baseline_problem(const Study& study) {
   const Point& baseline = baseline_of(study);
   if (!baseline.failure.empty()) return "the uncompressed run has failed";
   if (std::ranges::any_of(baseline.target_runs, &TargetRun::diverged)) return "the uncompressed run diverged";
-  if (!study.target.empty() && !std::ranges::all_of(baseline.target_runs, &TargetRun::reached))
-    return "the uncompressed run does not reach " + study.target;
+  if (!baseline_reaches_target(study)) return "the uncompressed run does not reach " + study.target;
   return "";
 }
 
@@ -185,7 +245,36 @@ bool may_win(const Candidate& open, const Candidate* approved) {
   return approved == nullptr || !(open.speedup.value <= approved->speedup.value);
 }
 
+/// Returns what may decide an open candidate.
+std::string advice_for(const Study& study, const Candidate& open) {
+  if (!(open.speedup.low > 1) && open.gap.high <= tolerance_of(study))
+    return "Its training times vary, so an idle machine or more --seeds may decide.";
+  if (noise_of(study) == Noise::arithmetic)
+    return "The script sets its own seed, and its results vary by nondeterministic arithmetic. More --seeds "
+           "repeat it, and may decide.";
+  return "Its gap is not certain to be within the tolerance. More --seeds may decide, or a larger one with "
+         "--choose=GAP.";
+}
+
+/// Returns the trainings that a point will probably have had when the choice is made.
+std::size_t likely_count(const Study& study, const Candidate& candidate, int seeds) {
+  const std::size_t done = candidate.point->target_runs.size();
+  if (candidate.standing != Standing::undecided || !is_worth_training(study, *candidate.point)) return done;
+  if (noise_of(study) == Noise::nothing) return std::max<std::size_t>(done, 1);
+  return std::min(static_cast<std::size_t>(seeds), std::max(done, kFewestRepeats) + 1);
+}
+
 }  // namespace
+
+std::vector<std::size_t> likely_trainings(const Study& study, int seeds) {
+  std::vector<std::size_t> counts{baseline_of(study).target_runs.size()};
+  for (const Candidate& each : candidates_of(study)) {
+    counts.push_back(likely_count(study, each, seeds));
+    if (each.standing == Standing::undecided && noise_of(study) != Noise::nothing)
+      counts.front() = std::max(counts.front(), counts.back());
+  }
+  return counts;
+}
 
 bool is_worth_training(const Study& study, const Point& point) {
   // Two short launches can differ by more than the threshold, so one good round is enough.
@@ -194,7 +283,9 @@ bool is_worth_training(const Study& study, const Point& point) {
     const auto same = std::ranges::find(base, launch.round, &Launch::round);
     return same != base.end() && same->step_ms >= kLeastSpeedup * launch.step_ms;
   };
-  return point.failure.empty() && std::ranges::any_of(point.launches, saves);
+  // A compressor that gives way to a script's hook would repeat the candidate without it.
+  const bool is_idle = std::ranges::count(point.unused_settings, "compress.name") > 0;
+  return point.failure.empty() && !is_idle && std::ranges::any_of(point.launches, saves);
 }
 
 std::optional<std::size_t> next_choice_training(const Study& study, int seeds) {
@@ -204,7 +295,7 @@ std::optional<std::size_t> next_choice_training(const Study& study, int seeds) {
   const auto order = [&](const Candidate& each) {
     return std::pair(each.pairs, -speedup_over(baseline, *each.point).value);
   };
-  const std::size_t most = ignores_seeds(study) ? 1 : static_cast<std::size_t>(seeds);
+  const std::size_t most = noise_of(study) == Noise::nothing ? 1 : static_cast<std::size_t>(seeds);
   const Candidate* next = nullptr;
   for (const Candidate& each : candidates) {
     const bool is_open = each.standing == Standing::undecided && is_worth_training(study, *each.point);
@@ -244,15 +335,19 @@ void apply_choice_target(Study& study) {
   const double sign = sign_of(study);
   for (Point& point : study.points) {
     for (std::size_t seed = 0; seed < point.target_runs.size() && !base.empty(); ++seed) {
-      const double threshold = study.target.empty() ? final_value(base[std::min(seed, base.size() - 1)]) +
-                                                          sign * tolerance_of(study)
-                                                    : threshold_of(study.target);
+      const double threshold =
+          study.target.empty()
+              ? best_value(study, base[std::min(seed, base.size() - 1)]) + sign * tolerance_of(study)
+              : threshold_of(study.target);
       TargetRun& run = point.target_runs[seed];
-      // The target counts once it stays met, because a noisy curve may dip below it long before.
-      const auto meets = [&](const TimedValue& each) { return sign * each.value <= sign * threshold; };
-      const auto since = std::find_if_not(run.evaluations.rbegin(), run.evaluations.rend(), meets).base();
       if (run.evaluations.empty()) continue;
-      run.reached = since != run.evaluations.end();
+      // The target counts once it stays met up to the best value, because a noisy curve may dip below it
+      // long before.
+      const auto meets = [&](const TimedValue& each) { return sign * each.value <= sign * threshold; };
+      const auto best = best_evaluation(study, run);
+      auto since = best;
+      while (since != run.evaluations.cbegin() && meets(*(since - 1))) --since;
+      run.reached = meets(*best);
       const TimedValue& last = run.reached ? *since : run.evaluations.back();
       run.steps = static_cast<double>(last.step);
       run.seconds = last.seconds;
@@ -265,7 +360,8 @@ std::optional<std::vector<std::string>> chosen_settings(const Study& study) {
   const std::vector<Candidate> candidates = candidates_of(study);
   if (!baseline_problem(study).empty()) return std::nullopt;
   if (const Candidate* const best = soonest(candidates, Standing::approved)) return best->point->settings;
-  if (soonest(candidates, Standing::undecided) != nullptr) return std::nullopt;
+  for (const Standing open : {Standing::undecided, Standing::failed})
+    if (soonest(candidates, open) != nullptr) return std::nullopt;
   return std::vector<std::string>();
 }
 
@@ -312,15 +408,18 @@ std::string choice_text(const Study& study) {
   if (open != nullptr && open->pairs == 0) {
     sentences.emplace_back("Undecided: the study has not trained all settings yet.");
   } else if (open != nullptr && may_win(*open, best)) {
-    const std::string gap = open->gap.high > tolerance_of(study) ? ", or a larger gap with --choose=GAP" : "";
-    sentences.push_back(fmt::format("Undecided: {} {}. More --seeds may decide{}.",
-                                    settings_text(open->point->settings), result_text(study, *open), gap));
+    sentences.push_back(fmt::format("Undecided: {} {}. {}", settings_text(open->point->settings),
+                                    result_text(study, *open), advice_for(study, *open)));
   }
+  if (const auto failed = std::ranges::count(candidates, Standing::failed, &Candidate::standing); failed > 0)
+    sentences.push_back(fmt::format("{}{} of the {} could not be compared, after a failure.",
+                                    sentences.empty() ? "Undecided: " : "", failed,
+                                    count_text(std::ssize(candidates), "candidate")));
   if (sentences.empty())
     sentences.emplace_back(baseline_of(study).target_runs.empty()
                                ? "None helps: no setting saves 10 % of the step time."
                                : "None helps: no setting saves 10 % of the time to the same result.");
-  if (ignores_seeds(study))
+  if (noise_of(study) != Noise::seeds)
     sentences.emplace_back(
         "The script sets its own seed, so this holds only for that seed. To try others, pass {seed} as its "
         "argument.");
@@ -331,12 +430,12 @@ std::string choice_method(const Study& study) {
   if (baseline_of(study).target_runs.empty()) return "";
   const std::string metric = metric_text(study.metric);
   const std::string target =
-      study.target.empty() ? "the baseline's final " + metric + ", within the tolerance" : study.target;
+      study.target.empty() ? "the baseline's best " + metric + ", within the tolerance" : study.target;
   return fmt::format(
       "The speed-up is that of the time to the target, which is {}; a training that misses it counts with "
-      "its "
-      "whole time. The gap is how much worse the final {} is. Both compare equal seeds, with 95 % confidence "
-      "intervals. A setting is approved if the whole interval of its gap is within the tolerance of {:.2g}.",
+      "its whole time. The gap is how much worse the {} is, at its best or at the end, whichever is more. "
+      "Both compare equal seeds, with 95 % confidence intervals. A setting is approved if its gap is within "
+      "the tolerance of {:.2g}, by a test that allows for all candidates and seeds.",
       target, metric, tolerance_of(study));
 }
 

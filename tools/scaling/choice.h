@@ -21,6 +21,8 @@ inline constexpr int kMostChoiceSeeds = 5;
 /// Returns the index of the point that needs the next training, or nothing once the choice is made or has
 /// used all `seeds`.
 [[nodiscard]] std::optional<std::size_t> next_choice_training(const Study& study, int seeds);
+/// Returns, by curve, how many trainings it will probably have when the choice is made.
+[[nodiscard]] std::vector<std::size_t> likely_trainings(const Study& study, int seeds);
 /// Whether a candidate's training with the seed of index `seed` is too far behind the baseline to continue.
 [[nodiscard]] bool is_hopeless(const Study& study, std::size_t seed, const std::vector<TimedValue>& curve);
 /// Sets the time to the target of all trainings, from their curves.

@@ -26,7 +26,7 @@ constexpr const char* kRecordPlacement =
     "/proc/cpuinfo /proc/driver/nvidia/gpus/*/information; "
     "echo \"visible_gpus:${CUDA_VISIBLE_DEVICES-$(ls /proc/driver/nvidia/gpus 2>/dev/null | tr ':\\n' "
     "'_,')}\"; "
-    "} >\"$(mktemp \"$0/XXXXXXXX\")\"; exec \"$@\"";
+    "} >\"$(mktemp \"$0/XXXXXXXX\")\"; export LOCKSTEP_TRAFFIC=\"$0/../traffic-\"; exec \"$@\"";
 
 /// By file name: "hostname", "cpuinfo". Labels such as "MemTotal:" are dropped.
 using RankRecord = std::map<std::string, std::string>;

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cctype>
+#include <span>
 
 namespace lockstep::scaling {
 
@@ -44,22 +45,41 @@ std::vector<Factor> factors_of(const std::vector<const Curve*>& curves) {
   return factors;
 }
 
-std::string sweep_panel(report::LineChart chart, const std::vector<const Curve*>& curves,
-                        const Factor& colours, const Factor& markers) {
-  chart.title += " by " + colours.key;
+/// Returns the values of a curve for these factors, as in "rate.peak=0.1, sync.name=bulk".
+std::string values_text(const Curve& curve, std::span<const Factor> factors) {
+  std::vector<std::string> parts;
+  for (const Factor& factor : factors) parts.push_back(factor.key + "=" + value_of(curve, factor.key));
+  return settings_text(parts);
+}
+
+/// One panel for each combination of `others`. Within it, the two factors identify a curve.
+std::string sweep_panels(report::LineChart chart, const std::vector<const Curve*>& curves,
+                         const Factor& colours, const Factor& markers, std::span<const Factor> others) {
+  std::vector<std::string> names, panels;
   for (std::size_t line = 0; line < curves.size(); ++line) {
+    if (const std::string name = values_text(*curves[line], others); std::ranges::count(names, name) == 0)
+      names.push_back(name);
     if (chart.lines[line].forecast) continue;
     chart.lines[line].name.clear();
     chart.lines[line].colour = index_of(*curves[line], colours);
-    chart.lines[line].marker = index_of(*curves[line], markers);
+    chart.lines[line].marker = markers.values.empty() ? 0 : index_of(*curves[line], markers);
   }
   for (int value = 0; value < std::ssize(colours.values); ++value)
-    chart.legend.push_back({.name = colours.values[static_cast<std::size_t>(value)], .colour = value});
+    chart.legend.push_back(
+        {.name = colours.key + "=" + colours.values[static_cast<std::size_t>(value)], .colour = value});
   for (int value = 0; value < std::ssize(markers.values); ++value)
     chart.legend.push_back({.name = markers.key + "=" + markers.values[static_cast<std::size_t>(value)],
                             .dots = chart.lines.front().dots,
                             .marker = value});
-  return report::svg(chart);
+  for (const std::string& name : names) {
+    report::LineChart panel = chart;
+    if (!name.empty()) panel.title = name;
+    if (!panels.empty()) panel.note.clear();
+    for (std::size_t line = 0; line < curves.size(); ++line)
+      panel.lines[line].hidden = values_text(*curves[line], others) != name;
+    panels.push_back(report::svg(panel));
+  }
+  return report::svg_panels(chart.title, panels);
 }
 
 }  // namespace
@@ -76,15 +96,21 @@ std::string short_name(const Curve& curve, const std::vector<const Curve*>& curv
 }
 
 std::string sweep_chart(const report::LineChart& chart, const std::vector<const Curve*>& curves) {
-  const std::vector<Factor> factors = factors_of(curves);
+  constexpr std::size_t kColours = 7, kMarkers = 4;
+  std::vector<Factor> factors = factors_of(curves);
   if (factors.size() > 1) {
-    std::vector<std::string> panels;
-    for (std::size_t panel = 0; panel < factors.size(); ++panel) {
-      report::LineChart own = chart;
-      if (panel > 0) own.note.clear();
-      panels.push_back(sweep_panel(own, curves, factors[panel], factors[(panel + 1) % factors.size()]));
-    }
-    return report::svg_panels(chart.title, panels);
+    // Removes and returns the factor with the most values, up to `most`.
+    const auto take = [&](std::size_t most) {
+      const auto fitting = [&](const Factor& each) {
+        return each.values.size() <= most ? each.values.size() : 0;
+      };
+      const auto found = std::ranges::max_element(factors, {}, fitting);
+      const Factor taken = fitting(*found) > 0 ? *found : Factor();
+      if (fitting(*found) > 0) factors.erase(found);
+      return taken;
+    };
+    const Factor colours = take(kColours), markers = take(kMarkers);
+    return sweep_panels(chart, curves, colours, markers, factors);
   }
   report::LineChart named = chart;
   for (std::size_t line = 0; line < curves.size(); ++line) {

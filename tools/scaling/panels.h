@@ -14,8 +14,8 @@ namespace lockstep::scaling {
 [[nodiscard]] std::string short_name(const Curve& curve, const std::vector<const Curve*>& curves);
 
 /// Returns the chart as SVG. `curves` has the curve of each of its first lines; forecasts and later lines
-/// keep their names. If several settings vary, each gets a panel in which it selects the colours, and the
-/// next one selects the markers. The scaling mode counts as a setting.
+/// keep their names. If several settings vary, one selects the colours, one the markers, and the others
+/// the panel. The scaling mode counts as a setting.
 [[nodiscard]] std::string sweep_chart(const report::LineChart& chart,
                                       const std::vector<const Curve*>& curves);
 

@@ -66,6 +66,7 @@ void take_launches(const Study& before, Study& study) {
       study.points.push_back(old);
       continue;
     }
+    if (!same->compressor_hash.empty() && same->compressor_hash != old.compressor_hash) continue;  // edited
     const Synchronisation planned = same->sync;
     *same = old;
     if (!planned.rule.empty()) same->sync = planned;

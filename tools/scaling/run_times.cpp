@@ -107,6 +107,17 @@ TrainingCurve read_curve(const std::string& directory, const Study& study) {
   return curve_called(curves, kTrainingLoss);
 }
 
+std::vector<double> read_losses(const std::string& directory) {
+  constexpr std::size_t kKept = 6;
+  std::vector<double> losses;
+  trainer::read_events(directory, [&](const RunEvent& line) {
+    if (line.event != "step" || !line.loss || !std::isfinite(*line.loss)) return;
+    if (losses.size() == kKept) losses.pop_back();
+    losses.push_back(*line.loss);
+  });
+  return losses.size() == kKept ? losses : std::vector<double>();
+}
+
 std::vector<TimedValue> thinned(const std::vector<TimedValue>& values) {
   constexpr std::size_t kMostEvaluations = 100;
   const std::size_t stride = values.size() / kMostEvaluations + 1;

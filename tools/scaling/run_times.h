@@ -59,6 +59,8 @@ struct TrainingCurve {
 /// Otherwise it is that of the target, or "loss", or any other evaluation, with the training loss as the last
 /// resort for a loss.
 [[nodiscard]] TrainingCurve read_curve(const std::string& directory, const Study& study);
+/// Returns the losses of the first five logged steps and of the last one, or nothing if there are no more.
+[[nodiscard]] std::vector<double> read_losses(const std::string& directory);
 /// Returns at most 100 evenly spaced values, which end with the last one.
 [[nodiscard]] std::vector<TimedValue> thinned(const std::vector<TimedValue>& values);
 /// Sets `reached`, `steps` and `seconds` from the first evaluation that meets the threshold, or else the

@@ -97,6 +97,29 @@ std::string uneven_steps(const Study& study) {
 
 }  // namespace
 
+std::size_t find_placeholder(const std::string& word, const std::string& name, std::size_t from) {
+  const std::string placeholder = "{" + name + "}";
+  std::size_t at = word.find(placeholder, from);
+  while (at != std::string::npos && at > 0 && word[at - 1] == '$') at = word.find(placeholder, at + 1);
+  return at;
+}
+
+bool has_placeholder(const std::vector<std::string>& command, const std::string& name) {
+  return std::ranges::any_of(
+      command, [&](const std::string& word) { return find_placeholder(word, name) != std::string::npos; });
+}
+
+bool is_argument(const std::vector<std::string>& command, const std::string& setting) {
+  const std::string key = setting.substr(0, setting.find('='));
+  return key.find('.') == std::string::npos && has_placeholder(command, key);
+}
+
+std::vector<std::string> without_arguments(const std::vector<std::string>& command,
+                                           std::vector<std::string> settings) {
+  std::erase_if(settings, [&](const std::string& each) { return is_argument(command, each); });
+  return settings;
+}
+
 void infer_scaling_mode(Study& study) {
   if (!study.script || study.script->mode_is_given) return;
   const std::vector<InputRatio> ratios = input_ratios(study);

@@ -27,4 +27,13 @@ void adopt_assumed_batches(const Study& study, Study& before);
 /// The assumed batch sizes, and uneven step times.
 [[nodiscard]] std::vector<std::string> script_caveats(const Study& study);
 
+/// Returns where {name} is in the word, but not ${name}; npos if nowhere.
+[[nodiscard]] std::size_t find_placeholder(const std::string& word, const std::string& name,
+                                           std::size_t from = 0);
+[[nodiscard]] bool has_placeholder(const std::vector<std::string>& command, const std::string& name);
+/// Whether a KEY=VALUE of a sweep is for the placeholder {KEY} of the command, and no setting of Lockstep.
+[[nodiscard]] bool is_argument(const std::vector<std::string>& command, const std::string& setting);
+[[nodiscard]] std::vector<std::string> without_arguments(const std::vector<std::string>& command,
+                                                         std::vector<std::string> settings);
+
 }  // namespace lockstep::scaling

@@ -56,7 +56,8 @@ struct Launch {
   double p95_ms = 0;
   std::int64_t steps = 0;     ///< timed steps
   std::int64_t left_out = 0;  ///< excluded warm-up steps
-  double wire_bytes = 0;      ///< sent by rank 0 per step; -1: not counted
+  /// Per step, by the busiest rank; -1: not counted. Older studies have rank 0 here, and no mean.
+  double wire_bytes = 0;
   /// Extra time per step compared with interleaved steps that send no gradients; NaN if not measured.
   double exposed_ms = kUnknown;
   double traced_ms = 0;         ///< step time during tracing; 0: no trace
@@ -64,7 +65,9 @@ struct Launch {
   double least_work_ms = 0;     ///< compute time of the fastest rank in each step
   Waits waits;
   Phases phases;
-  double mean_ms = kUnknown;  ///< of the timed steps; only for scripts
+  double mean_ms = kUnknown;          ///< of the timed steps; only for scripts
+  double mean_wire_bytes = kUnknown;  ///< over the ranks
+  double link_ms = kUnknown;          ///< of a step if only the simulated link took time
 };
 
 /// Where the ranks of a point ran, as they recorded it themselves. Counts are 0 if unknown.
@@ -92,6 +95,7 @@ struct TargetRun {
   double seconds = 0;                        ///< with evaluations and checkpoints, without start-up
   std::vector<TimedValue> evaluations = {};  ///< of the first metric of the target
   bool ended_early = false;                  ///< a choice has rejected it before its end
+  std::vector<double> losses = {};           ///< of the first training steps and the last one
 };
 
 /// What the launches of a script have shown at a point.
@@ -127,6 +131,7 @@ struct Point {
   ScriptFindings script = {};
   Synchronisation sync = {};
   std::vector<std::string> unused_settings = {};  ///< the keys of `settings` that its launches did not use
+  std::string compressor_hash = {};               ///< of the file of its own compressor
   [[nodiscard]] bool same_as(const Point& other) const {
     return ranks == other.ranks && batch == other.batch && settings == other.settings;
   }

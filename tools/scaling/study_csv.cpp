@@ -24,7 +24,7 @@ constexpr const char* kCsvNames =
     "steps_to_target,samples_to_target,seconds_to_target,statistical_efficiency,"
     "nodes,cores,gpus,trainings,trainings_reached,hosts,disclosures,"
     "training_s_low,training_s_high,node_hours_low,node_hours_high,seconds_to_target_low,seconds_to_target_"
-    "high,wire_bytes_per_step\n";
+    "high,wire_bytes_per_step,mean_wire_bytes_per_step,link_ms\n";
 
 std::string csv_number(double value) { return std::isfinite(value) ? fmt::format("{:.6g}", value) : ""; }
 
@@ -60,7 +60,8 @@ std::string csv_row(const Row& row, const std::string& disclosures) {
        {proportional(row.training.seconds, row.step_ms),
         proportional(row.training.hours_on(point.nodes), row.step_ms), row.target.seconds})
     cells.insert(cells.end(), {csv_number(each.low), csv_number(each.high)});
-  cells.push_back(csv_number(row.wire_bytes));
+  for (const double value : {row.wire_bytes, row.mean_wire_bytes, row.link_ms})
+    cells.push_back(csv_number(value));
   return csv_line(cells);
 }
 

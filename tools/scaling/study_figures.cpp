@@ -113,7 +113,7 @@ std::string breakdown_chart(const std::vector<Row>& rows, const std::string& not
   std::vector<const Curve*> curves;
   curves.reserve(rows.size());
   for (const Row& row : rows) curves.push_back(row.curve);
-  if (std::ranges::any_of(rows, &Row::apart)) chart.parts.emplace_back("whole step of a relaxed rule");
+  if (std::ranges::any_of(rows, &Row::apart)) chart.parts.emplace_back("synchronisation and waits of a rule");
   std::set<const Point*> shown;
   for (const Row& row : rows) {
     const bool is_traced = !std::isnan(row.factors.load_balance.value);
@@ -130,7 +130,8 @@ std::string breakdown_chart(const std::vector<Row>& rows, const std::string& not
     report::Bar bar{name,
                     {phases.forward, phases.backward, phases.update, phases.other + own, sums - own,
                      std::max(0.0, phases.exposed - sums), phases.data}};
-    if (row.apart) bar.parts.push_back(row.step_ms.value);  // all its other parts are 0
+    if (row.apart)
+      bar.parts = {phases.forward, phases.backward, phases.update, 0, 0, 0, phases.data, phases.exposed};
     chart.bars.push_back(bar);
   }
   return report::svg(chart);
@@ -140,6 +141,67 @@ std::string breakdown_chart(const std::vector<Row>& rows, const std::string& not
 bool has_one_size(const std::vector<Row>& rows) {
   const auto ranks = [](const Row& row) { return row.point->ranks; };
   return rows.size() > 1 && std::ranges::count(rows, ranks(rows.front()), ranks) == std::ssize(rows);
+}
+
+/// Returns " (1.2 to 1.5)" for several trainings.
+std::string seconds_range(const Point& point) {
+  const auto [least, most] = std::ranges::minmax(point.target_runs, {}, &TargetRun::seconds);
+  return point.target_runs.size() < 2
+             ? ""
+             : fmt::format(" ({} to {})", amount_text(least.seconds), amount_text(most.seconds));
+}
+
+/// Returns the mean and the range of some values.
+Estimate spread_of(const std::vector<double>& values) {
+  return {report::arithmetic_mean(values).value, std::ranges::min(values), std::ranges::max(values)};
+}
+
+/// Returns the mean over the seeds of each evaluation of the first one, with their range.
+std::vector<report::Mark> seed_marks(const Point& point) {
+  std::vector<report::Mark> marks;
+  for (const TimedValue& first : point.target_runs.front().evaluations) {
+    std::vector<double> seconds, values;
+    for (const TargetRun& run : point.target_runs) {
+      const auto same = std::ranges::find(run.evaluations, first.step, &TimedValue::step);
+      if (same == run.evaluations.end()) continue;
+      const TimedValue& found = first.step > 0 && &run != point.target_runs.data() ? *same : first;
+      seconds.push_back(found.seconds);
+      values.push_back(found.value);
+    }
+    marks.push_back({spread_of(seconds).value, spread_of(values)});
+  }
+  return marks;
+}
+
+/// One mark per point: its best value in each training, against the bytes of its busiest rank.
+std::string bytes_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
+  const std::string metric = study.metric.empty() ? metric_of(study.target) : study.metric;
+  report::LineChart chart{.title = "The best " + metric_text(metric) + " by bytes",
+                          .x_label = "MB per step, sent by the busiest rank",
+                          .y_label = metric_text(metric),
+                          .from_zero = false,
+                          .solid = true,
+                          .note = note};
+  std::set<double> powers;
+  for (const Row& row : rows) {
+    std::vector<double> values;
+    for (const TargetRun& run : row.point->target_runs) {
+      if (run.evaluations.empty()) continue;
+      const auto [least, most] = std::ranges::minmax(run.evaluations, {}, &TimedValue::value);
+      values.push_back(rises(metric) ? most.value : least.value);
+    }
+    if (values.empty() || !(row.wire_bytes > 0)) continue;
+    const double megabytes = row.wire_bytes / 1e6;
+    const std::string size = has_one_size(rows) ? "" : ranks_text(row.point->ranks) + " ";
+    const char* const end =
+        std::ranges::any_of(row.point->target_runs, &TargetRun::ended_early) ? " (ended early)" : "";
+    chart.lines.push_back({size + choice_name(row.curve->settings) + end, {{megabytes, spread_of(values)}}});
+    powers.insert({std::floor(std::log10(megabytes)), std::ceil(std::log10(megabytes))});
+  }
+  if (chart.lines.size() < 2) return "";
+  for (auto power = static_cast<int>(*powers.begin()); power <= *powers.rbegin(); ++power)
+    chart.x_ticks.push_back(std::pow(10, power));
+  return report::svg(chart);
 }
 
 std::string target_chart(const Study& study, const std::vector<Row>& rows, int ranks_per_node,
@@ -152,7 +214,8 @@ std::string target_chart(const Study& study, const std::vector<Row>& rows, int r
     std::ranges::transform(rows, curves.begin(), &Row::curve);
     for (const Row& row : rows)
       if (std::isfinite(row.target.seconds.value))
-        chart.bars.push_back({short_name(*row.curve, curves), {row.target.seconds.value}});
+        chart.bars.push_back(
+            {short_name(*row.curve, curves) + seconds_range(*row.point), {row.target.seconds.value}});
     return report::svg(chart);
   }
   const CurveLines times = curve_lines(rows, [](const Row& row) { return row.target.seconds; });
@@ -164,7 +227,7 @@ std::string target_chart(const Study& study, const std::vector<Row>& rows, int r
                     times, ranks_per_node, rows.front().target.seconds.value, -1);
 }
 
-/// The target's first metric against time, in the first training of each curve's largest trained size.
+/// The target's first metric against time, over the trainings of each curve's largest trained size.
 std::string training_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
   constexpr std::size_t kMostMarkers = 8;  // more would hide the dashes of overlapping lines
   const std::string metric = study.metric.empty() ? metric_of(study.target) : metric_text(study.metric);
@@ -183,9 +246,8 @@ std::string training_chart(const Study& study, const std::vector<Row>& rows, con
       chart.lines.emplace_back();
     }
     report::Line& line = chart.lines.back();
-    line.marks.clear();  // those of a smaller size
-    for (const TimedValue& each : runs.front().evaluations)
-      line.marks.push_back({each.seconds, {each.value}});
+    line.marks = seed_marks(*row.point);  // replaces those of a smaller size
+    line.band = runs.size() > 1;
     if (study.chooses) line.name = choice_name(row.curve->settings);
     line.dots = line.marks.size() <= kMostMarkers;
   }
@@ -203,9 +265,12 @@ std::string training_chart(const Study& study, const std::vector<Row>& rows, con
 
 std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row>& rows,
                                        const std::string& note) {
-  const StudyFigure curves{"curves.svg", training_chart(study, rows, note),
-                           "Evaluations in the first training of each variant, at its largest size."};
-  if (study.chooses) return {curves};
+  const StudyFigure curves{
+      "curves.svg", training_chart(study, rows, note),
+      "Evaluations of each variant at its largest size: the mean over the seeds, and their range as a band."};
+  const StudyFigure bytes{"bytes.svg", bytes_chart(study, rows, note),
+                          "The mean over the seeds, and their range. The bytes are those after any warm-up."};
+  if (study.chooses) return {curves, bytes};
   const int ranks_per_node = uniform_ranks_per_node(study, rows);
   const CurveLines speedups = speedup_lines(study, rows);
   const report::LineChart speedup{.title = "Speed-up",
@@ -233,9 +298,11 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
            "whereas the table has medians."},
           {"time-to-target.svg", target_chart(study, rows, ranks_per_node, note),
            std::string("Training time without start-up. ") +
-               (has_one_size(rows) ? "" : "Error bars need three trainings. ") +
+               (has_one_size(rows) ? "Labels have the range of the seeds. "
+                                   : "Error bars need three trainings. ") +
                "Points that missed the target are not drawn."},
-          curves};
+          curves,
+          bytes};
 }
 
 }  // namespace lockstep::scaling

@@ -62,6 +62,8 @@ OrderedJson result_json(const Row& row) {
   flat("node_hours", proportional(row.training.hours_on(row.point->nodes), row.step_ms));
   nested("seconds_to_target", row.target.seconds);
   result["wire_bytes_per_step"] = row.wire_bytes;
+  result["mean_wire_bytes_per_step"] = row.mean_wire_bytes;
+  result["link_ms"] = row.link_ms;
   flat("statistical_efficiency", row.target.statistical_efficiency);
   return result;
 }
@@ -136,6 +138,8 @@ static void list_fields(JsonFields& field, Launch& self) {
   field.required("waits_ms", self.waits);
   field.required("phases_ms", self.phases);
   field.when(std::isfinite(self.mean_ms), "mean_ms", self.mean_ms);
+  field.when(std::isfinite(self.mean_wire_bytes), "mean_wire_bytes", self.mean_wire_bytes);
+  field.when(std::isfinite(self.link_ms), "link_ms", self.link_ms);
   field.check(self.step_ms > 0);
 }
 
@@ -148,6 +152,7 @@ static void list_fields(JsonFields& field, TargetRun& self) {
   LOCKSTEP_REQUIRED_FIELDS(seed, reached, diverged, steps, samples, seconds);
   field.when(!self.evaluations.empty(), "evaluations", self.evaluations);
   field.when(self.ended_early, "ended_early", self.ended_early);
+  field.when(!self.losses.empty(), "losses", self.losses);
 }
 
 static void list_fields(JsonFields& field, Placement& self) {
@@ -184,6 +189,7 @@ static void list_fields(JsonFields& field, Point& self) {
   field.when(self.script != ScriptFindings(), "script", self.script);
   field.when(!self.sync.rule.empty(), "sync", self.sync);
   field.when(!self.unused_settings.empty(), "unused_settings", self.unused_settings);
+  field.when(!self.compressor_hash.empty(), "compressor_hash", self.compressor_hash);
   LOCKSTEP_REQUIRED_FIELDS(launches);
   field.check(self.ranks > 0 && self.batch > 0);
 }

@@ -61,8 +61,15 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
         study.script ? "the mean times of the phases" : "traces of later steps"));
   if (any([](const Row& row) { return std::isfinite(row.wire_bytes); }))
     method.emplace_back(
-        "MB sent are the megabytes of gradients and deltas that rank 0 sends per step. In a tree, other "
-        "ranks can send more.");
+        any([](const Row& row) { return std::isfinite(row.mean_wire_bytes); })
+            ? "MB sent are the megabytes that the busiest rank sends per step, counted over whole periods. "
+              "Mean MB is the mean over the ranks. What NCCL, Gloo or MPI's own all-reduce sends cannot be "
+              "counted."
+            : "MB sent are the megabytes that rank 0 sends per step. In a tree, other ranks can send more.");
+  if (any([](const Row& row) { return std::isfinite(row.link_ms); }))
+    method.emplace_back(
+        "Link ms is the time of a step if only the simulated link took any. The machine's load does not "
+        "change it.");
   if (any([](const Row& row) { return std::isfinite(row.flops_per_s); }))
     method.emplace_back(
         "Sustained FLOP/s is the model's FLOP count for the forward and backward pass of a sample, "

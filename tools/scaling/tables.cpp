@@ -171,7 +171,9 @@ std::vector<Table> speed_tables(const std::vector<Row>& rows) {
            {"speed-up", row.reference ? reference : estimate_text(row.speedup)},
            {"efficiency", row.reference ? reference : estimate_text(row.efficiency)},
            {"comm ms", communicates ? estimate_text(row.communication_ms) : "-"},
-           {"MB sent", amount_text(row.wire_bytes / 1e6)}}));
+           {"link ms", amount_text(row.link_ms)},
+           {"MB sent", amount_text(row.wire_bytes / 1e6)},
+           {"mean MB", amount_text(row.mean_wire_bytes / 1e6)}}));
       cells.back().front().second = "-";  // the title has the mode
     }
     if (!cells.empty()) tables.push_back(table_of_cells(title_of(mode, rows), cells));

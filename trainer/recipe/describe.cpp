@@ -4,6 +4,7 @@
 #include <cstdio>
 
 #include "comm/buckets.h"
+#include "comm/compress/own.h"
 #include "comm/tree_accumulator.h"
 #include "data/loader/read_summary.h"
 #include "data/loader/store_images.h"
@@ -125,6 +126,8 @@ std::string exchange_lines(const Config& config, const ModelPlan& model, Device 
         "  the algorithm and bucket size are autotuned when a run starts; these figures are for 'shared'\n";
   if (options.exchange.compression.name == "auto")
     lines += "  the compressor is chosen when a run starts; these bytes are uncompressed\n";
+  if (comm::uses_own_compressor(options.exchange.compression))
+    return lines + "  the bytes of your own compressor are known only in a run\n";
   for (const comm::Bucket& bucket : wire.buckets()) {
     lines += format("  bucket %d: parameter tensors %d to %d, %s", bucket.index, bucket.first_slot,
                     bucket.last_slot - 1, memory_text(4.0 * static_cast<double>(bucket.range.count)).c_str());

@@ -4,6 +4,7 @@
 #include <functional>
 #include <utility>
 
+#include "comm/traffic_log.h"
 #include "core/system/host_clock.h"
 #include "trainer/run/diagnose.h"
 #include "trainer/setup/replay.h"
@@ -41,6 +42,7 @@ StepResult AsyncSteps::local_step(std::int64_t step, std::int64_t first_microbat
   const double seconds = now_s() - began_s;
   last_rate_ = result.rate;
   wire_bytes_ += result.new_bytes;
+  comm::log_step_traffic(run_.control.rank(), result.new_bytes);
   exposed_comm_s_ += result.exposed_comm_s;
   if (result.skipped) {  // by this group alone, which continues until the barrier
     engine.acknowledge();

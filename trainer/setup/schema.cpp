@@ -7,6 +7,7 @@
 
 #include "comm/allreduce/schedule.h"
 #include "comm/compress/compressor.h"
+#include "comm/compress/own.h"
 #include "comm/device_transport.h"
 #include "comm/exchange_settings.h"
 #include "core/system/path_text.h"
@@ -334,12 +335,14 @@ Schema trainer_schema() {
                      {"slurm", kSlurm},
                      {"sync", kSync},
                      {"debug", kDebug}};
+  KindSchema compressors = comm::compressors().schema("none");
+  compressors.rows.push_back({comm::kOwn.name, comm::kOwn.summary, comm::kOwn.settings});
   schema.kinds = {optimizers().schema("sgd"),
                   rate_shapes().schema("constant"),
                   metrics().schema("auto"),
                   allreduce_kind(),
                   comm::transports().schema("auto"),
-                  comm::compressors().schema("none"),
+                  compressors,
                   synchronisers().schema("bulk"),
                   preset_kind(),
                   device_kind()};

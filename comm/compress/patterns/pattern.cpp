@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "comm/compress/compressor.h"
+#include "comm/compress/own.h"
 #include "comm/compress/rules.h"
 
 namespace lockstep::comm {
@@ -32,7 +33,7 @@ const Schedule* payload_algorithm(const Schedule* named, const Topology& topolog
 std::string pattern_name(const std::string& compressor, const CompressionOptions& options,
                          const Topology& topology) {
   if (options.point_to_point) return "point-to-point messages";
-  const PayloadPattern pattern = compressors().row(compressor).traits.pattern;
+  const PayloadPattern pattern = compressor_row(compressor).traits.pattern;
   if (pattern == PayloadPattern::all_gather) return "all-gather";
   if (pattern == PayloadPattern::all_reduce)
     return options.algorithm ? std::string(options.algorithm->name()) : "all-reduce";
@@ -43,7 +44,7 @@ std::string pattern_name(const std::string& compressor, const CompressionOptions
 
 bool follows_plans(const CompressionOptions& options) {
   return std::ranges::any_of(SlotRules(options).names(), [](const std::string& name) {
-    return compressors().row(name).traits.pattern == PayloadPattern::any_plan;
+    return compressor_row(name).traits.pattern == PayloadPattern::any_plan;
   });
 }
 
@@ -51,8 +52,7 @@ std::vector<std::string> other_pattern_notes(const CompressionOptions& options) 
   std::vector<std::string> notes;
   if (!options.algorithm) return notes;
   for (const std::string& name : SlotRules(options).names()) {
-    if (!options.point_to_point && follows(compressors().row(name).traits.pattern, *options.algorithm))
-      continue;
+    if (!options.point_to_point && follows(compressor_row(name).traits.pattern, *options.algorithm)) continue;
     notes.push_back(
         fmt::format("{} cannot follow the {}, which only the uncompressed tensors take; its pattern is: {}",
                     name, options.algorithm->name(), pattern_name(name, options, 1)));

@@ -24,9 +24,8 @@ class Compressor(str):
 class Compression:
     """Horovod's values for the `compression` argument.
 
-    A collective also accepts your own object with Horovod's `compress()` and `decompress()`
-    methods. `DistributedOptimizer` does not, but it accepts the names of Lockstep's other
-    compressors.
+    You can also pass your own class with Horovod's `compress()` and `decompress()` methods.
+    `DistributedOptimizer` also accepts the names of Lockstep's other compressors.
     """
 
     none = Compressor("none")

@@ -10,6 +10,7 @@ from typing import Any, NoReturn, cast
 
 import torch
 
+from .._base import compressor_server, own_compressor
 from .._base import torch_private
 from .._base.job import job
 from .._base.library import ArgumentError, LockstepError
@@ -23,18 +24,13 @@ from .relaxed import apply_rule
 from .replicas import Replicas
 
 
-def _component(kind: str, text: str | None) -> dict[str, object]:
+def _component(kind: str, text: Any) -> dict[str, object]:
     """Returns the settings for a text such as "powersgd:rank=2", with keys below `kind`."""
     if text is None:
         return {}
-    if not isinstance(text, str) and hasattr(text, "compress"):
-        hint = (
-            "use Compression.fp16, or the name of one of Lockstep's compressors, such as "
-            "'topk:density=0.01'"
-        )
-        raise ArgumentError(
-            "DistributedOptimizer does not support a compressor class of your own", hint
-        )
+    if kind == "compress" and (not isinstance(text, str) or ".py:" in text):
+        name = text if isinstance(text, str) else own_compressor.register(text)
+        return {"compress.name": "own", "compress.own.class": name}
     name, _, options = str(text).partition(":")
     pairs = [option.split("=", 1) for option in options.split(",") if option]
     if not isinstance(text, str) or any(len(pair) != 2 for pair in pairs):
@@ -67,7 +63,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     - `named_parameters` gives the parameters their names, which messages and `compress.rules` use.
     - `compression` selects a compressor, as in `"int8"`, `"topk:density=0.01"` or
-      `Compression.fp16`.
+      `Compression.fp16`. It also takes your own class with `compress()` and `decompress()`.
     - `op` is `Average` or `Sum`.
     - `sparse_as_dense` converts sparse gradients to dense ones before they are sent.
     - With a `process_set`, its first rank takes the place of rank 0, and each rank outside the set
@@ -115,7 +111,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self,
         optimizer: torch.optim.Optimizer,
         named_parameters: Iterable[tuple[str, torch.Tensor]] | None = None,
-        compression: str | None = None,
+        compression: Any = None,
         backward_passes_per_step: int = 1,
         op: ReduceOp = Average,
         gradient_predivide_factor: float = 1.0,
@@ -139,6 +135,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
             _component("compress", compression),
             _component("allreduce", algorithm),
         )
+        compressor_server.install()
         names = {id(parameter): name for name, parameter in pairs}
         group = optimizer_group(process_set)
         resolved = resolve(chosen, group.place.size)

@@ -21,6 +21,8 @@ class CompressionPlan(NamedTuple):
     @property
     def label(self) -> str:
         """Returns the name of the compressor for messages, or "" without compression."""
+        if self.name == "own":
+            return str(self.on_device["own"]["class"])
         if self.name != "none":
             return self.name
         return "compress.rules" if self.rules else ""

@@ -18,7 +18,7 @@ from typing import NoReturn, TypeVar
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
-from .._base import job, stop
+from .._base import compressor_server, job, own_compressor, stop
 from .._base.library import COMMUNICATION, CONFIG, STOPPED, LockstepError
 from .._base.messages import as_error
 from .._base.relaxed.rule import Rule, resolve
@@ -27,12 +27,14 @@ from . import exits, patches, script
 from .check.probe import Probe
 from .distributed import backend, compression, ddp, fsdp, gpu_setup, rendezvous
 from .distributed.groups import Groups
+from .distributed.own_codec import OwnState
 from .frozen import use as frozen
 from .nonfinite.watch import Watch
 from .observers import Observers
 from .progress.progress import Progress
 from .progress.step_log import StepLog
 from .progress.steps import Steps
+from .progress.traffic import Traffic
 from .relaxed.relaxation import Relaxation
 from .relaxed.rule_state import RuleState
 from .restart.restart import Restart
@@ -99,8 +101,10 @@ class Launcher:
         except OSError as raised:
             directory.abort(as_error(raised, CONFIG))
         self.settings = Settings(self.communication)
+        self.traffic = Traffic(self.communication)
         self.relaxation: Relaxation | None = None
         self.rule_state: RuleState | None = None
+        self.own_state: OwnState | None = None
         observers.members += [
             self.monitor,  # is first, so that a step's time excludes the other observers
             *filter(None, [self.probe]),
@@ -114,6 +118,7 @@ class Launcher:
             self.store,
             self.startup,
             self.settings,
+            self.traffic,
         ]
 
     def run(self) -> int:
@@ -156,6 +161,11 @@ class Launcher:
         is_frozen = frozen.install(
             self.restart.command, self.directory.path, self.directory.rank, self.directory.note
         )
+        if name := options.compression.on_device["own"]["class"]:
+            own_compressor.load(name)
+            compressor_server.install()
+            self.own_state = OwnState(self.directory)
+            self.observers.members.append(self.own_state)
         workers.install(preloads_script=not is_frozen)
         if self.probe is not None:
             self.probe.install(options.name, self.directory.rank, lambda: bool(self.stop.requested))
@@ -309,9 +319,11 @@ class Launcher:
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
-        fields.update(self.settings.finish(stopped=bool(reason)))
+        fields.update(self.settings.finish(stopped=bool(reason)), **self.traffic.summary())
         if self.rule_state is not None:
             fields.update(self.rule_state.finish(stopped=bool(reason)))
+        if self.own_state is not None:
+            self.own_state.finish(stopped=bool(reason))
         self.startup.finish(is_done=not reason)
         self.log.close(
             status, {**fields, **nonfinite, **self.monitor.finish(prints=not divergence)}

@@ -74,6 +74,7 @@ class Frontend:
         purpose: str,
         run: str,
         run_copy: bool,
+        compressor: str,
         data: dict[str, Any],
     ) -> None:
         """Imports the file and prepares its data, before MPI starts.
@@ -81,6 +82,8 @@ class Frontend:
         Later requests raise its errors, when the ranks can agree on them.
         """
         if purpose == "check" and file == self.opened:
+            if compressor and not self.failure:  # another one of a sweep
+                self.script.load_compressor(compressor)
             return
         self.opened = file
         self.failure = None
@@ -90,6 +93,8 @@ class Frontend:
         batch_norm.install()
         try:
             self.script = Script(file, Task(Arguments.from_paths(args), seed), run, run_copy)
+            if compressor and purpose in ("train", "check"):
+                self.script.load_compressor(compressor)
             if purpose != "train" and self.script.record:
                 self.script.restore_task()
             self.data = Data(self.script, purpose, **data)

@@ -3,6 +3,9 @@
 
 #include <gtest/gtest.h>
 
+#include <cmath>
+#include <random>
+
 #include "tests/tools/scaling/made_study.h"
 #include "tools/scaling/study_report.h"
 
@@ -43,7 +46,8 @@ struct MadeChoice {
       std::vector<TargetRun>& runs = study.points[*at].target_runs;
       const double own =
           level + seed_effect * static_cast<double>(runs.size()) + rungs[*at].gaps.at(runs.size());
-      runs.push_back({.evaluations = made_curve(rungs[*at].step_ms, own)});
+      const double first_loss = 5 + seed_effect * static_cast<double>(runs.size());
+      runs.push_back({.evaluations = made_curve(rungs[*at].step_ms, own), .losses = {first_loss, own}});
       apply_choice_target(study);
       order += rungs[*at].name.front();
     }
@@ -62,7 +66,7 @@ TEST(Choice, TakesTheFastestSettingThatKeepsTheLoss) {
   EXPECT_EQ(
       choice_text(made.study),
       "Use --set compress.name=good. It reaches the target 2.00 (2.00 to 2.00) times as fast, with a gap of "
-      "+0.002 (-0.000 to +0.004) in the final validation loss.");
+      "+0.002 (-0.000 to +0.004) in the validation loss.");
   const std::string text = terminal_text(study_report(made.study));
   EXPECT_TRUE(holds(text, "+0.055 (+0.043 to +0.067)  rejected") && holds(text, "dropped: saves under 10 %"))
       << text;
@@ -134,6 +138,98 @@ TEST(Choice, IsUndecidedIfTheBaselineMissesTheTarget) {
   apply_choice_target(study);
   EXPECT_EQ(chosen_settings(study), std::nullopt);
   EXPECT_EQ(choice_text(study), "Undecided: the uncompressed run does not reach loss 1.");
+}
+
+TEST(Choice, IsUndecidedAfterAFailedCandidate) {
+  Study study = MadeChoice({{"none"}, {"int8", 95}, {"int4", 95}}).study;
+  study.points[2].failure = "out of memory";
+  EXPECT_EQ(chosen_settings(study), std::nullopt);
+  EXPECT_EQ(choice_text(study), "Undecided: 1 of the 2 candidates could not be compared, after a failure.");
+}
+
+TEST(Choice, AdviceNamesTheSourceOfTheNoise) {
+  const std::vector<MadeRung> noisy{{"none"}, {"fast", 20, {0.03, -0.02, 0.04, 0, 0.02}}};
+  EXPECT_TRUE(holds(choice_text(MadeChoice(noisy).study), "More --seeds may decide"));
+  EXPECT_TRUE(holds(choice_text(MadeChoice(noisy, 0).study), "nondeterministic arithmetic"));
+  Study busy = MadeChoice({{"none"}, {"fast", 50}}).study;
+  busy.points[1].target_runs[1].seconds *= 3;
+  EXPECT_TRUE(holds(choice_text(busy), "an idle machine")) << choice_text(busy);
+}
+
+TEST(Choice, ExpectsAboutAsManyTrainingsAsItMakes) {
+  for (const auto& gaps : {std::vector<double>(5), std::vector<double>{0.03, -0.02, 0.04, 0, 0.02}}) {
+    Study study = MadeChoice({{"none"}, {"slow", 99}, {"fast", 20, gaps}}).study;
+    const std::size_t made = study.points[2].target_runs.size();
+    EXPECT_EQ(likely_trainings(study, kMostChoiceSeeds), (std::vector<std::size_t>{made, 0, made}));
+    for (Point& point : study.points) point.target_runs.clear();
+    EXPECT_EQ(likely_trainings(study, kMostChoiceSeeds), (std::vector<std::size_t>{4, 0, 4}));
+  }
+}
+
+/// A study whose candidates all have the true gap `gap`, in tolerances.
+struct DrawnChoice {
+  enum Kind { seeded, fixed_seed, fixed_seed_on_gpu, tied_accuracy, overfitting, kKinds };
+  Kind kind;
+  double gap, noise;  ///< both in tolerances
+  std::mt19937_64& random;
+
+  [[nodiscard]] TargetRun training(bool is_baseline, double seed) const {
+    const double tolerance = kind == tied_accuracy ? 0.005 : 0.02, step_ms = is_baseline ? 100 : 20;
+    const double drawn = kind == fixed_seed ? 0 : std::normal_distribution(0.0, noise)(random);
+    const double behind = tolerance * ((is_baseline ? 0 : gap) + drawn);
+    const bool is_fixed = kind == fixed_seed || kind == fixed_seed_on_gpu;
+    TargetRun run{.losses = {is_fixed ? 5 : 5 + seed, 2 + behind}};
+    if (kind == tied_accuracy) {  // one evaluation on 500 samples
+      run.evaluations = {{step_ms / 10, std::round(500 * (0.9 - behind)) / 500, 100}};
+      return run;
+    }
+    run.evaluations = made_curve(step_ms, 2 + behind);
+    // The baseline's loss rises again, so it ends above that of the candidates.
+    for (int step = 101; kind == overfitting && step <= 120; ++step)
+      run.evaluations.push_back(
+          {step * step_ms / 1e3, 2 + behind + (is_baseline ? (step - 100) / 80.0 : 0), step});
+    return run;
+  }
+
+  [[nodiscard]] bool approves(int candidates, int seeds) const {
+    std::vector<MadeRung> rungs{{"none"}};
+    for (int each = 0; each < candidates; ++each) rungs.push_back({std::to_string(each), 99});
+    Study study = MadeChoice(rungs).study;
+    study.metric = kind == tied_accuracy ? "accuracy" : "loss";
+    study.tolerance = kind == tied_accuracy ? 0.005 : 0.02;
+    for (Point& point : std::span(study.points).subspan(1)) point.launches = {made_launch(even(20), 2)};
+    while (const auto at = next_choice_training(study, seeds)) {
+      std::vector<TargetRun>& runs = study.points[*at].target_runs;
+      runs.push_back(training(*at == 0, static_cast<double>(runs.size())));
+      apply_choice_target(study);
+    }
+    return !chosen_settings(study).value_or(Settings()).empty();
+  }
+};
+
+/// Returns in how many of 200 studies of one kind a setting is approved.
+int approvals(int kind, double gap, double most_noise) {
+  std::mt19937_64 random(static_cast<std::uint64_t>(kind));
+  int approved = 0;
+  for (int study = 0; study < 200; ++study) {
+    const double noise = std::uniform_real_distribution(0.1 * most_noise, most_noise)(random);
+    const DrawnChoice drawn{static_cast<DrawnChoice::Kind>(kind), gap, noise, random};
+    approved += drawn.approves(1 + study % 5, study % 4 == 0 ? 8 : kMostChoiceSeeds) ? 1 : 0;
+  }
+  return approved;
+}
+
+TEST(Choice, RarelyApprovesAGapJustBeyondTheTolerance) {
+  int wrong = 0, right = 0;
+  for (int kind = 0; kind < DrawnChoice::kKinds; ++kind) {
+    const int approved = approvals(kind, 1.01, 2);
+    EXPECT_LE(approved, 16) << kind;
+    wrong += approved;
+    right += approvals(kind, 0, 0.25);
+  }
+  std::printf("of 1,000 studies each: %d wrong and %d right approvals\n", wrong, right);
+  EXPECT_LE(wrong, 50);
+  EXPECT_GE(right, 900);
 }
 
 }  // namespace

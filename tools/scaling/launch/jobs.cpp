@@ -22,6 +22,7 @@
 #include "slurm/submission/times.h"
 #include "tools/scaling/launch/folder.h"
 #include "tools/scaling/plan.h"
+#include "tools/scaling/script_study.h"
 #include "tools/scaling/study_report.h"
 #include "tools/scaling/tables.h"
 #include "trainer/run/exit_codes.h"
@@ -108,7 +109,7 @@ slurm::Job study_job(const StudyJobs& request, const Rounds& rounds, const Study
   for (const std::size_t at : wanted_points(study))
     if (const Point& point = study.points[at]; point.ranks == nodes * request.ranks_per_node)
       slurm.runs.push_back(
-          {study.script ? recipe.with(point.settings)
+          {study.script ? recipe.with(without_arguments(study.script->command, point.settings))
                         : recipe.with(timing_settings(recipe, rounds.steps)).with(training_settings(point)),
            ""});
   const slurm::JobFindings found = check_job(slurm);

@@ -18,6 +18,7 @@
 #include "tools/scaling/plan.h"
 #include "tools/scaling/run_times.h"
 #include "tools/scaling/script_study.h"
+#include "tools/scaling/traffic.h"
 #include "trainer/report/log_lines.h"
 #include "trainer/report/progress.h"
 #include "trainer/setup/effective_settings.h"
@@ -117,6 +118,7 @@ Launch timed_launch(const Rounds& rounds, const trainer::SignalWatch& signals, P
     times = study.script ? read_script_launch(folder, rounds.steps, point, study)
                          : read_launch_times(folder, point.ranks, timed_steps(point, rounds.steps));
     if (!study.script) describe_launch(folder, point, study);
+    study.add_note(add_traffic(folder, point.ranks, times));
     record_unused_settings(folder, point);
     if (const char* const cores = std::getenv("SLURM_CPUS_PER_TASK"))
       point.placement.allocated_cores = point.ranks * static_cast<int>(std::strtol(cores, nullptr, 10));
@@ -181,11 +183,13 @@ class Budget {
   /// The time of all missing launches. Points that have not run yet count as the longest one.
   [[nodiscard]] double eta_s(const Study& study) const {
     const double longest = std::ranges::max(durations_s_);
-    double sum = 0;
-    for (const std::size_t at : order_of(rounds_, study, 0))
+    double sum = 0, first = 0;  // a point's first launch runs even over budget
+    for (const std::size_t at : order_of(rounds_, study, 0)) {
+      if (study.points[at].launches.empty() && study.points[at].failure.empty()) first += longest;
       for (int round = 0; round < rounds_.repeat; ++round)
         if (lacks_round(study.points[at], round)) sum += durations_s_[at] > 0 ? durations_s_[at] : longest;
-    return std::min(sum, std::max(0.0, left_s()));
+    }
+    return std::min(sum, std::max(first, left_s()));
   }
 
  private:
@@ -232,6 +236,7 @@ std::string point_directory(const Point& point) {
   constexpr std::size_t kLongestName = 200;
   std::string text = "ranks=" + std::to_string(point.ranks) + batch_text(point, ",batch=");
   for (const std::string& setting : point.settings) text += "," + setting;
+  if (!point.compressor_hash.empty()) text += "," + point.compressor_hash;
   const std::string name = slurm::folder_name(text).substr(0, kLongestName);
   return name == text ? name : name + "-" + std::to_string(std::hash<std::string>()(text) % 1'000'000);
 }

@@ -10,6 +10,8 @@
 #include "tools/report/stored_run.h"
 #include "tools/scaling/machine.h"
 #include "tools/scaling/run_times.h"
+#include "tools/scaling/script_study.h"
+#include "tools/scaling/traffic.h"
 
 namespace lockstep::scaling {
 
@@ -17,13 +19,6 @@ namespace {
 
 /// Half of them are discarded as warm-up, which covers those whose inputs are counted.
 constexpr std::size_t kFewestScriptSteps = 10;
-
-std::size_t find_placeholder(const std::string& word, const std::string& name, std::size_t from = 0) {
-  const std::string placeholder = "{" + name + "}";
-  std::size_t at = word.find(placeholder, from);
-  while (at != std::string::npos && at > 0 && word[at - 1] == '$') at = word.find(placeholder, at + 1);
-  return at;
-}
 
 std::map<std::string, std::string> placeholder_values(const ScriptStudy& script, const Rounds& rounds,
                                                       const Point& point, const std::string& folder) {
@@ -111,15 +106,10 @@ void add_script_diagnosis(const report::StoredRun& run, Point& point, Launch& la
 
 }  // namespace
 
-bool has_placeholder(const std::vector<std::string>& command, const std::string& name) {
-  return std::ranges::any_of(
-      command, [&](const std::string& word) { return find_placeholder(word, name) != std::string::npos; });
-}
-
 std::vector<std::string> script_arguments(const ScriptStudy& script, const Rounds& rounds, const Point& point,
                                           const std::string& folder, std::optional<std::int64_t> seed) {
   std::vector<std::string> settings = script.settings;
-  settings.insert(settings.end(), point.settings.begin(), point.settings.end());
+  std::ranges::copy(without_arguments(script.command, point.settings), std::back_inserter(settings));
   // A timed launch is too short for a compressor's warm-up.
   if (!seed &&
       std::ranges::any_of(settings, [](const std::string& each) { return each.starts_with("compress."); }))
@@ -131,6 +121,13 @@ std::vector<std::string> script_arguments(const ScriptStudy& script, const Round
                                      "--run-dir", folder, "--"});
   auto values = placeholder_values(script, rounds, point, folder);
   values["seed"] = std::to_string(seed.value_or(0));
+  for (const std::string& setting : point.settings)
+    if (const std::size_t equals = setting.find('=');
+        is_argument(script.command, setting) &&
+        !values.emplace(setting.substr(0, equals), setting.substr(equals + 1)).second)
+      throw Error(Fault::config,
+                  "--sweep cannot vary {" + setting.substr(0, equals) + "}, which the study sets",
+                  "choose another name for the placeholder");
   for (std::string word : script.command) {
     for (const auto& [name, value] : values)
       for (std::size_t at = find_placeholder(word, name); at != std::string::npos;
@@ -155,8 +152,8 @@ Launch read_script_launch(const std::string& folder, int wanted_steps, Point& po
   const report::StoredRun run = report::read_stored_run(folder);
   describe_script_launch(folder, run.script.value_or(report::ScriptRecord()), point, study);
   Launch launch = launch_of_steps(steps);
+  if (point.sync.interval == 1) time_own_periods(folder, steps, launch);
   add_script_diagnosis(run, point, launch);
-  launch.wire_bytes = run.summary ? static_cast<double>(run.summary->wire_bytes_per_step) : -1;
   launch.mean_ms = 0;
   for (const RunEvent& step : std::span(steps).subspan(static_cast<std::size_t>(launch.left_out)))
     launch.mean_ms += step.step_ms / static_cast<double>(launch.steps);

@@ -12,9 +12,6 @@
 
 namespace lockstep::scaling {
 
-/// "${batch}" is left to the script: it is an interpolation of Hydra.
-[[nodiscard]] bool has_placeholder(const std::vector<std::string>& command, const std::string& name);
-
 /// The arguments of `lockstep` for a timed launch in `folder`, or for a whole training if it has a `seed`.
 /// Throws Fault::config if a placeholder has no value.
 [[nodiscard]] std::vector<std::string> script_arguments(const ScriptStudy& script, const Rounds& rounds,

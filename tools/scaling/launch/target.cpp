@@ -8,6 +8,7 @@
 #include <optional>
 #include <set>
 
+#include "core/system/host_clock.h"
 #include "tools/scaling/choice.h"
 #include "tools/scaling/launch/rounds.h"
 #include "tools/scaling/launch/script_launch.h"
@@ -46,28 +47,32 @@ void print_training_cost(const Rounds& rounds, const Study& study) {
   std::fflush(stdout);
 }
 
-/// Prints what the rest of a choice may cost. The length of a script is known after its first training.
-void print_choice_cost(const Rounds& rounds, const Study& study) {
+/// Prints what the rest of a choice will probably cost. `overhead_s` is the time of a training outside its
+/// steps, from the last one. The length of a script is known after its first training.
+void print_choice_cost(const Rounds& rounds, const Study& study, double overhead_s) {
+  const std::vector<std::size_t> likely = likely_trainings(study, rounds.seeds);
   double steps = kUnknown, seconds = 0, node_hours = 0;
-  int trainings = 0;
+  std::size_t trainings = 0;
   for (const Row& row : rows_of(study)) {
     const std::vector<TargetRun>& runs = row.point->target_runs;
+    const bool is_known = !runs.empty() && !runs.front().evaluations.empty();
     if (std::isnan(steps))
-      steps = runs.empty() || runs.front().evaluations.empty()
-                  ? row.training.steps
-                  : static_cast<double>(runs.front().evaluations.back().step);
-    if (row.curve != &study.curves.front() && !is_worth_training(study, *row.point)) continue;
-    const int left = trainings_left(rounds, *row.point);
-    const TrainingTime time{steps, left * steps * row.step_ms.value / 1e3};
+      steps = is_known ? static_cast<double>(runs.front().evaluations.back().step) : row.training.steps;
+    const std::size_t left = likely[static_cast<std::size_t>(row.curve - study.curves.data())] - runs.size();
+    const double each_s =
+        is_known ? runs.front().evaluations.back().seconds : steps * row.step_ms.value / 1e3;
+    const TrainingTime time{steps, static_cast<double>(left) * (each_s + overhead_s)};
     trainings += left;
     seconds += time.seconds;
     node_hours += time.hours_on(row.point->nodes);
   }
-  const std::string time = std::isnan(seconds)
-                               ? "the first shows their length"
-                               : fmt::format("up to {} ({} node-hours) plus start-up and evaluation",
-                                             time_text(seconds), amount_text(node_hours));
-  std::printf("at most %s remain: %s\n", count_text(trainings, "training").c_str(), time.c_str());
+  const std::string time =
+      std::isnan(seconds)
+          ? "the first shows their length"
+          : fmt::format("ETA {} ({} node-hours){}", time_text(seconds), amount_text(node_hours),
+                        overhead_s > 0 ? "" : " plus start-up and evaluation");
+  std::printf("about %s to go: %s\n", count_text(static_cast<std::int64_t>(trainings), "training").c_str(),
+              time.c_str());
   std::fflush(stdout);
 }
 
@@ -144,6 +149,7 @@ class Training {
                                 : "give the config validation data");
     study_.metric = curve.metric;
     TargetRun run{.evaluations = curve.values, .ended_early = settled_ && study_.chooses};
+    if (study_.script) run.losses = read_losses(directory_);
     set_time_to_target(curve.metric, study_.chooses ? kUnknown : threshold_of(study_.target), run);
     run.samples = run.steps * static_cast<double>(point_.batch);
     run.evaluations = thinned(run.evaluations);
@@ -216,14 +222,17 @@ bool train_to_target(const Rounds& rounds, const trainer::SignalWatch& signals, 
   for (Point& point : study.points)
     if (study.chooses && failures.empty() && !point.launches.empty()) point.failure.clear();
   std::set<std::size_t> failed;
-  bool knows_cost = false;
+  double overhead_s = 0;
   while (const std::optional<std::size_t> at = next_training(rounds, study, failed)) try {
       if (!signals.name().empty()) return false;
-      if (!knows_cost) study.chooses ? print_choice_cost(rounds, study) : print_training_cost(rounds, study);
-      knows_cost = !(study.chooses && study.script && study.metric.empty());
+      if (study.chooses) print_choice_cost(rounds, study, overhead_s);
+      if (!study.chooses && overhead_s == 0 && failed.empty()) print_training_cost(rounds, study);
+      const double began_s = now_s();
       Point& point = study.points[*at];
       const std::optional<TargetRun> run = Training(rounds, study, point).run(signals);
       if (!run) return false;
+      overhead_s = now_s() - began_s - (run->evaluations.empty() ? 0 : run->evaluations.back().seconds);
+      overhead_s = std::max(overhead_s, 1e-3);  // a resumed training counts its earlier launches too
       point.target_runs.push_back(*run);
       point.failure.clear();
       if (study.chooses) apply_choice_target(study);

@@ -35,10 +35,11 @@ from .worker import Entry, Task
 SUMMABLE = (torch.float64, torch.float32, torch.bfloat16, torch.float16, torch.int64, torch.int32)
 # Gloo serves these methods. Those in the first list are collectives, which hang reports count.
 GLOO_COLLECTIVES = (
-    "allreduce_sparse allreduce_coalesced reduce allgather allgather_coalesced gather "
+    "allreduce_sparse allreduce_coalesced reduce allgather_coalesced gather "
     "gather_single scatter reduce_scatter alltoall"
 ).split()
 GLOO_METHODS = "send recv recv_anysource get_error abort shutdown split merge".split()
+left_to_gloo: set[str] = set()  # the methods that have sent data through it, for traffic.py
 
 
 class Work(dist.Work):
@@ -156,6 +157,8 @@ class LockstepBackend(torch_private.Backend):
 
     def _with_gloo(self, method: str, *arguments: Any) -> Any:
         self.count_collective()
+        if method != "monitored_barrier":
+            left_to_gloo.add(method)
         return getattr(self.gloo, method)(*arguments)
 
     def allreduce(self, tensors: list[torch.Tensor], options: Any) -> Any:
@@ -204,6 +207,24 @@ class LockstepBackend(torch_private.Backend):
             and whole.dtype == part.dtype
             and whole.numel() == part.numel() * self.size()
         )
+
+    def allgather(
+        self, outputs: list[list[torch.Tensor]], inputs: list[torch.Tensor], options: Any
+    ) -> Any:
+        parts, mine = outputs[0], inputs[0]
+        kinds = {(each.dtype, each.shape) for each in (mine, *parts)}
+        if (len(inputs), len(parts), len(kinds)) != (1, self.size(), 1) or not _is_direct(
+            mine, *parts
+        ):
+            return self._with_gloo("allgather", outputs, inputs, options)
+
+        def gather() -> None:
+            dense, whole = mine.contiguous(), mine.new_empty(self.size(), *mine.shape)
+            self.group.call("allgather", _bytes(dense), c_void_p(whole.data_ptr()), None)
+            for part, received in zip(parts, whole):
+                part.copy_(received)
+
+        return self._submit(gather, parts, options)
 
     def all_gather_single(self, output: torch.Tensor, mine: torch.Tensor, options: Any) -> Any:
         return self.all_gather_single_coalesced([output], [mine], options)
@@ -296,7 +317,9 @@ def _delegate(method: str) -> None:
 
     def delegated(self: LockstepBackend, *arguments: Any) -> Any:
         if method in GLOO_COLLECTIVES:
-            self.count_collective()
+            return self._with_gloo(method, *arguments)
+        if method == "send":
+            left_to_gloo.add(method)
         return getattr(self.gloo, method)(*arguments)
 
     setattr(LockstepBackend, method, delegated)

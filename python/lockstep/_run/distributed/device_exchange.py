@@ -19,6 +19,7 @@ import torch.distributed as dist
 from ..._base import torch_private
 from ..compression_plan import CompressionPlan
 from .device_codecs import Codec, Ranks, Tensors, TwoShot, make_codec, matrix_shape
+from .own_codec import OwnCodec
 
 DEVICE_TYPES = {"cuda"}  # on CPUs, the compressors of the library are faster
 # Uncompressed tensors wait for later buckets until they have this many values, and share an
@@ -33,7 +34,8 @@ def is_supported(plan: CompressionPlan, device: torch.device, group: Any) -> boo
     """
     names = {plan.name, *(name for _, name in plan.rules)}
     uses_gloo = device.type == "cuda" and "cuda:gloo" in dist.get_backend_config(group)
-    return device.type in DEVICE_TYPES and names <= plan.on_device.keys() and not uses_gloo
+    suits_device = "own" in names or (device.type in DEVICE_TYPES and not uses_gloo)
+    return suits_device and names <= plan.on_device.keys()
 
 
 def _compressor_of(plan: CompressionPlan, name: str, gradient: torch.Tensor) -> str:
@@ -94,8 +96,12 @@ class DeviceExchange:
         self.norms: list[torch.Tensor] = []
 
         def parts(plan: CompressionPlan) -> list[Codec]:
-            groups = _divide(plan, buckets)
-            return [make_codec(name, plan.on_device[name], ranks, each) for name, each in groups]
+            return [
+                OwnCodec(ranks, each, plan.on_device[name])
+                if name == "own"
+                else make_codec(name, plan.on_device[name], ranks, each)
+                for name, each in _divide(plan, buckets)
+            ]
 
         with torch.inference_mode(False), self._on_own_stream():
             self.compressed = parts(plan)

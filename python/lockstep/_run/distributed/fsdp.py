@@ -160,7 +160,7 @@ def _obstacle(context: Context, layer: Any, groups: list[private.FsdpGroup]) -> 
         return f"in PyTorch {torch.__version__}; that needs 2.9 or later"
     if first.replicas and any(map(torch_private.gradient_hooks, parameters)):
         return "with an optimizer in the backward pass"
-    is_dense = set(plan.levels or [plan.name]) <= plan.on_device.keys() - {"powersgd"}
+    is_dense = set(plan.levels or [plan.name]) <= plan.on_device.keys() - {"powersgd", "own"}
     if not first.replicas and (plan.rules or not is_dense):
         return (
             "without replicas, whose reduce-scatter takes only bf16, fp16, int8 or int4, without "

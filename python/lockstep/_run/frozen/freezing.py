@@ -9,6 +9,7 @@ from __future__ import annotations
 import collections
 import json
 import os
+import re
 import sys
 import time
 from pathlib import Path
@@ -23,6 +24,7 @@ from ..._base.user_code import is_below
 from . import record
 from .project import Project
 
+COMPRESSOR_FILE = re.compile(r"([^=,\s'\"]+\.py):\w")
 NEW_CODE = "add --reload-recipe to take the current code"
 CURRENT = "each start uses the current version"
 
@@ -103,7 +105,8 @@ def _freeze(request: dict[str, Any]) -> dict[str, Any]:
     if project.main and not os.path.isfile(project.main):
         # The checks before the submission report a missing script.
         return {}
-    project.collect(request["arguments"])
+    settings = " ".join(map(" ".join, request["settings"]))
+    project.collect(request["arguments"] + COMPRESSOR_FILE.findall(settings))
     environment = "" if request["in_container"] else sys.prefix
     facts: dict[str, Any] = dict(
         project.history(), environment=environment, packages=packages, submitted_s=time.time()

@@ -58,7 +58,7 @@ def learning_rate(optimizer: Optimizer) -> float | None:
     return rate if math.isfinite(rate) else None
 
 
-def _backend(device: torch.device) -> str:
+def backend_of(device: torch.device) -> str:
     """Returns the name of the backend that serves the default process group on this device, or
     ""."""
     if not dist.is_initialized():
@@ -133,7 +133,7 @@ class StepLog(Observer):
         self._queue_finished()
         if step == 1:
             self.facts = dict(
-                device=device.type, backend=_backend(device), threads=torch.get_num_threads()
+                device=device.type, backend=backend_of(device), threads=torch.get_num_threads()
             )
         if self.options.steps and self.options.measures:
             # A limit on the steps means a scaling study, which compares the sizes of the inputs.

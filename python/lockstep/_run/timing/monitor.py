@@ -95,9 +95,6 @@ class Monitor(Observer):
         self.rounds = 0
         self.is_installed = False
         self.has_warned = False
-        self.has_ddp = False
-        self.reductions = 1  # of each DDP model in a step
-        self.plain_bytes = 0  # those that DDP sends in a step without a compressor or a rule
         # The timeline does not have the first step anyway.
         self.to_skip = WARM_UP_STEPS - 1
         self.facts: dict[str, object] = {}
@@ -149,21 +146,17 @@ class Monitor(Observer):
         plain = _plain_gradients(models)
         gradients = [] if is_changed else plain
         reductions = self.waits.reductions
-        self.has_ddp = bool(plain)
-        self.reductions = max(reductions // max(len(models), 1), 1)
         self.facts = dict(
             _device_facts(device_of(optimizer)),
             parameters=sum(each.numel() for each in updated),
             tensors=len(updated),
             gradient_values=_compressible_values(gradients),
-            sending_less=sending_less(self.communication, updated, self.has_ddp),
+            sending_less=sending_less(self.communication, updated, bool(plain)),
             reductions_per_step=max(reductions, 1) if len(models) == 1 else 1,
         )
-        # The estimate is that of a ring all-reduce.
-        reduced = sum(each.nbytes for each in plain) * self.reductions
-        self.plain_bytes = 2 * (self.ranks - 1) * reduced // self.ranks
-        if gradients:
-            self.status["wire_bytes_per_step"] = self.plain_bytes
+        if gradients:  # the estimate is that of a ring all-reduce
+            reduced = sum(each.nbytes for each in plain) * max(reductions // len(models), 1)
+            self.status["wire_bytes_per_step"] = 2 * (self.ranks - 1) * reduced // self.ranks
 
     def exchange(self) -> None:
         """Collective, in each round of supervision. Updates status.json every few rounds."""
@@ -175,23 +168,7 @@ class Monitor(Observer):
         """Collective, after the script. Returns fields of summary.json."""
         self.timeline.thread = 0
         self.sampler.stop()
-        fields = self._update(last=True, prints=prints)
-        if sent := self._bytes_per_step():
-            fields["wire_bytes_per_step"] = round(sent)
-        return fields
-
-    def _bytes_per_step(self) -> float:
-        """Returns the bytes of gradients and deltas that this rank has sent per step of a DDP
-        script, or 0 if they are unknown."""
-        if not self.has_ddp:
-            return 0
-        for rule in rules():
-            steps = self.communication.directory.step if rule.violation else rule.steps
-            return rule.links.bytes_sent / max(steps, 1)
-        averages = [each for each in self.communication.averages if each.steps]
-        if averages:
-            return sum(each.bytes_sent() / each.steps for each in averages) * self.reductions
-        return self.plain_bytes
+        return self._update(last=True, prints=prints)
 
     def _update(self, last: bool, prints: bool = True) -> dict[str, Any]:
         """Collective. Passes the new steps to the diagnosis, and returns fields of summary.json."""

@@ -21,6 +21,7 @@ from typing import Any
 from torch import nn
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
+from ..._base import compressor_server, own_compressor
 from ..._base.library import LockstepError
 from ..._base.messages import note
 from ..seeds import seed_host
@@ -220,6 +221,13 @@ class Script:
             finally:  # a login node may fail to import what a compute node can
                 self.local.scan(self.source)
         return module
+
+    def load_compressor(self, name: str) -> None:
+        """Imports FILE.py:Class, whose file counts as a local module wherever it is."""
+        with self._in_directory():
+            self.local.roots.append(os.path.dirname(os.path.abspath(name.rpartition(":")[0])))
+            own_compressor.load(name)
+        compressor_server.install()
 
     def _refusing_to_train(
         self, module: types.ModuleType

@@ -1,0 +1,24 @@
+#include "comm/traffic_log.h"
+
+#include <cstdlib>
+#include <fstream>
+#include <string>
+#include <utility>
+
+namespace lockstep::comm {
+
+ProcessTraffic& process_traffic() noexcept {
+  static ProcessTraffic traffic;
+  return traffic;
+}
+
+void log_step_traffic(int rank, std::int64_t bytes) {
+  static const char* const path = std::getenv("LOCKSTEP_TRAFFIC");
+  if (path == nullptr) return;
+  static std::ofstream file(path + std::to_string(rank));
+  static std::int64_t logged_ns = 0;
+  const std::int64_t now_ns = process_traffic().link_ns;
+  file << bytes << ' ' << now_ns - std::exchange(logged_ns, now_ns) << '\n' << std::flush;
+}
+
+}  // namespace lockstep::comm

@@ -1,0 +1,21 @@
+// What this process has sent, step by step, for `lockstep scale`. A study sets LOCKSTEP_TRAFFIC to a path,
+// to which each rank appends its number. That file has one line per step, with the bytes and the
+// nanoseconds on the simulated link alone. Negative bytes mean that some of them were not counted.
+#pragma once
+
+#include <atomic>
+#include <cstdint>
+
+namespace lockstep::comm {
+
+struct ProcessTraffic {
+  std::atomic<std::int64_t> host_bytes{0};  ///< sent by all transports of host memory
+  /// The time of a job in which only the simulated link takes any. A message advances its receiver's clock.
+  std::atomic<std::int64_t> link_ns{0};
+};
+[[nodiscard]] ProcessTraffic& process_traffic() noexcept;
+
+/// Appends a step to this rank's file, if a study has asked for it. One thread at a time.
+void log_step_traffic(int rank, std::int64_t bytes);
+
+}  // namespace lockstep::comm

@@ -1,0 +1,235 @@
+"""A user's compressor class, with compress() and decompress() as in Horovod and GRACE.
+
+A rank encodes a group of tensors into one message of bytes, and decodes the messages of all ranks
+with its own contexts. A message begins with int32 values: their number, and for each tensor the
+checksum of what its sender has decoded, the number of parts of its payload, and the type, number of
+dimensions and shape of each part. An empty message stands for values with NaN or Inf.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import importlib.util
+import io
+import math
+import os
+import pickle
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor, load as unpatched_load, save as unpatched_save
+
+from .library import CONFIG, LockstepError
+from .messages import as_error
+
+DTYPES = sorted({each for each in vars(torch).values() if isinstance(each, torch.dtype)}, key=str)
+INTERFACE = (
+    "compress(tensor) must return a payload, which is a tensor or a list of tensors, and a "
+    "context; decompress(payload, context) must return a tensor like the original"
+)
+
+classes: dict[str, Any] = {}  # by the value of compress.own.class
+
+
+def register(compressor: Any, name: str = "") -> str:
+    """Returns the value of compress.own.class that selects this class or object."""
+    kind = compressor if isinstance(compressor, type) else type(compressor)
+    for method in "compress", "decompress":
+        if not callable(getattr(compressor, method, None)):
+            raise LockstepError(f"the compressor {kind.__name__} has no {method}()", INTERFACE)
+    name = name or kind.__name__
+    while classes.setdefault(name, compressor) is not compressor:
+        name += "+"
+    return name
+
+
+def load(name: str) -> Any:
+    """Returns the class that FILE.py:Class names, and imports the file at the first call."""
+    if name in classes:
+        return classes[name]
+    file, _, attribute = name.rpartition(":")
+    path, stem = os.path.abspath(file), os.path.basename(file).removesuffix(".py")
+    module = sys.modules.get(stem)
+    if getattr(module, "__file__", None) != path:
+        spec = importlib.util.spec_from_file_location(stem + "_" * (stem in sys.modules), path)
+        if spec is None or spec.loader is None:
+            raise LockstepError(f"'{name}' names no class", "set compress.name=FILE.py:Class")
+        sys.path.append(os.path.dirname(path))
+        module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+        try:
+            spec.loader.exec_module(module)
+        except Exception as error:
+            if isinstance(error, FileNotFoundError) and error.filename == path:
+                raise LockstepError(f"there is no file '{path}'", "check compress.name") from None
+            raise as_error(error, CONFIG, f"importing '{file}' raised ") from None
+    if not hasattr(module, attribute):
+        raise LockstepError(f"'{file}' does not define {attribute}", "check compress.name")
+    return classes[register(getattr(module, attribute), name)]
+
+
+def _checksum(tensor: Tensor) -> int:
+    return int(tensor.contiguous().view(torch.int32).sum()) % 2**31
+
+
+def _packed(state: object) -> bytes:
+    unpatched_save(state, buffer := io.BytesIO())
+    return buffer.getvalue()
+
+
+def _unpacked(state: bytes, device: torch.device) -> Any:
+    return unpatched_load(io.BytesIO(state), device, weights_only=True)
+
+
+class Encoded(NamedTuple):
+    """What a rank keeps of one of its own tensors until it decodes those of the others."""
+
+    context: Any
+    is_list: bool  # otherwise the payload is one tensor
+    decoded: Tensor
+
+
+class OwnCompressor:
+    """Compresses named fp32 tensors, each with an instance of its own."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.instances: dict[str, Any] = {}
+        self.saved: dict[str, bytes] = {}  # the attributes for instances that do not exist yet
+        self.encoded: dict[str, Encoded] = {}
+        self.message = torch.empty(0, dtype=torch.uint8)
+        self.seed = 0
+
+    @contextlib.contextmanager
+    def _calling(self, device: torch.device) -> Iterator[None]:
+        """Gives the class random numbers of its own, and turns its exceptions into errors."""
+        gpus = [device] if device.type == "cuda" else []
+        with (
+            torch.random.fork_rng(gpus),
+            torch.no_grad(),
+            torch.autocast(device.type, enabled=False),
+        ):
+            torch.default_generator.manual_seed(self.seed)
+            for each in gpus:
+                torch.cuda.default_generators[each.index].manual_seed(self.seed)
+            try:
+                yield
+            except LockstepError:
+                raise
+            except Exception as error:
+                raise as_error(error, CONFIG, f"the compressor {self.name} raised ") from None
+
+    def _error(self, tensor: str, problem: str, hint: str = INTERFACE) -> LockstepError:
+        return LockstepError(f"the compressor {self.name}, for '{tensor}': {problem}", hint)
+
+    def _instance(self, name: str, device: torch.device) -> Any:
+        if name not in self.instances:
+            given = load(self.name)
+            self.instances[name] = given() if isinstance(given, type) else copy.deepcopy(given)
+        if name in self.saved:
+            vars(self.instances[name]).update(_unpacked(self.saved.pop(name), device))
+        return self.instances[name]
+
+    def _decompress(self, name: str, parts: list[Tensor], own: Encoded) -> Tensor:
+        """Returns a decoded tensor, which must be like `own.decoded`."""
+        result = self.instances[name].decompress(parts if own.is_list else parts[0], own.context)
+        if not isinstance(result, Tensor) or result.layout != torch.strided:
+            raise self._error(name, f"decompress() returned {type(result).__name__}, not a tensor")
+        for kind in "shape", "dtype", "device":
+            found, wanted = getattr(result, kind), getattr(own.decoded, kind)
+            if found != wanted:
+                raise self._error(name, f"decompress() returned the {kind} {found}, not {wanted}")
+        return result
+
+    def _compress(self, name: str, value: Tensor) -> list[Tensor]:
+        """Returns the parts of a payload, and keeps what they decode to."""
+        is_first = name not in self.instances
+        result = self._instance(name, value.device).compress(value.clone())
+        if not (isinstance(result, tuple) and len(result) == 2):
+            raise self._error(name, "compress() did not return a pair")
+        payload, context = result
+        is_list = isinstance(payload, (list, tuple))
+        parts = list(payload) if is_list else [payload]
+        for part in parts:
+            if not isinstance(part, Tensor) or part.layout != torch.strided:
+                raise self._error(
+                    name, f"the payload has a {type(part).__name__}, not a dense tensor"
+                )
+        own = Encoded(context, is_list, value)
+        parts = [each.to(value.device) for each in parts]
+        decoded = self._decompress(name, [each.clone() for each in parts], own)
+        self.encoded[name] = own._replace(decoded=decoded)
+        if is_first:  # a checkpoint would fail much later
+            self._state_of(name)
+        return parts
+
+    def encode(self, values: Mapping[str, Tensor], seed: int) -> Tensor:
+        """Returns this rank's message, and subtracts what it decodes to from `values`."""
+        device = next(iter(values.values())).device
+        self.seed, self.encoded = seed, {}
+        self.message = torch.empty(0, dtype=torch.uint8, device=device)
+        if not all(each.isfinite().all() for each in values.values()):
+            return self.message
+        header, data = [], []
+        with self._calling(device):
+            for name, value in values.items():
+                parts = self._compress(name, value)
+                header += [_checksum(self.encoded[name].decoded), len(parts)]
+                for part in parts:
+                    header += [DTYPES.index(part.dtype), part.ndim, *part.shape]
+                value -= self.encoded[name].decoded
+                data += parts
+        data.insert(0, torch.tensor([len(header), *header], dtype=torch.int32, device=device))
+        self.message = torch.cat([each.contiguous().view(-1).view(torch.uint8) for each in data])
+        return self.message
+
+    def _tensors_in(self, message: Tensor, sender: int) -> Iterator[Tensor]:
+        """Yields the decoded tensors of another rank's message."""
+        end = 4 + 4 * int(message[:4].clone().view(torch.int32))
+        header = iter(message[4:end].clone().view(torch.int32).tolist())
+        for name, own in self.encoded.items():
+            checksum, parts = next(header), []
+            for _ in range(next(header)):
+                dtype, shape = DTYPES[next(header)], [next(header) for _ in range(next(header))]
+                start, end = end, end + math.prod(shape) * dtype.itemsize
+                parts.append(message[start:end].clone().view(dtype).view(shape))
+            decoded = self._decompress(name, parts, own)
+            if _checksum(decoded) != checksum:
+                raise self._error(
+                    name,
+                    f"the ranks decode the payload of rank {sender} differently",
+                    "only the payload is sent, so put everything into it that differs between the "
+                    "ranks, such as a scale; decompress() must not be random",
+                )
+            yield decoded
+
+    def decode(self, messages: Sequence[Tensor], rank: int, means: Sequence[Tensor]) -> None:
+        """Writes the mean of all ranks' messages, which has the same bits on all of them."""
+        is_finite = all(map(len, messages))
+        for mean in means:
+            mean.fill_(0 if is_finite else math.nan)
+        with self._calling(self.message.device):
+            for sender, message in enumerate(messages if is_finite else ()):
+                own = (each.decoded for each in self.encoded.values())
+                for mean, each in zip(
+                    means, own if sender == rank else self._tensors_in(message, sender)
+                ):
+                    mean.add_(each, alpha=1 / len(messages))
+        self.encoded = {}
+
+    def _state_of(self, name: str) -> bytes:
+        try:
+            state = _packed(vars(self.instances[name]))
+            _unpacked(state, torch.device("cpu"))
+        except (pickle.PickleError, TypeError, AttributeError):
+            problem = "the attributes of its instance cannot be saved with a checkpoint"
+            hint = "keep tensors, numbers, strings, lists and dicts there, and the rest in the class"
+            raise self._error(name, problem, hint) from None
+        return state
+
+    def states(self) -> dict[str, bytes]:
+        """Returns the attributes of the instances, which another OwnCompressor takes as `saved`."""
+        with_state = (name for name, each in self.instances.items() if vars(each))
+        return {**{name: self._state_of(name) for name in with_state}, **self.saved}

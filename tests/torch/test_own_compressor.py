@@ -1,0 +1,218 @@
+"""A user's compressor class, for scripts, model files and DistributedOptimizer."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+import torch
+from harness import BATCH, STEPS, Plain, adamw, assert_weights, hashes
+from nets.compressors import Threshold
+from scripted import DDP_SCRIPT
+
+FEEDBACK = "compress.own.feedback=true"
+SAVE = "torch.save(net.state_dict(), f'weights.{rank}')"
+
+
+@pytest.fixture(autouse=True)
+def mine(tmp_path):
+    shutil.copy(Path(__file__).parent / "nets/compressors.py", tmp_path / "mine.py")
+
+
+def sets(*settings):
+    return [word for each in settings for word in ("--set", each)]
+
+
+class Simulation:
+    """Averages the gradients of all ranks as the manual describes it."""
+
+    def __init__(self, feedback):
+        self.feedback, self.states = feedback, {}
+
+    def decoded(self, key, gradient):
+        if gradient.ndim < 2:
+            return gradient
+        compressor, residual = self.states.setdefault(
+            key, (Threshold(), torch.zeros_like(gradient))
+        )
+        value = gradient + residual
+        sent = compressor.decompress(*compressor.compress(value))
+        if self.feedback:
+            residual.copy_(value - sent)
+        return sent
+
+    def step(self, optimizer, gradients, compresses=True):
+        for index, parameter in enumerate(optimizer.param_groups[0]["params"]):
+            own = [each[index] for each in gradients]
+            if compresses:
+                own = [self.decoded((index, rank), each) for rank, each in enumerate(own)]
+            parameter.grad = sum(own) / len(own)
+        optimizer.step()
+
+
+def simulate_script(ranks, steps, feedback, exact_steps):
+    torch.manual_seed(0)
+    net = torch.nn.Sequential(torch.nn.Linear(64, 96), torch.nn.Tanh(), torch.nn.Linear(96, 64))
+    optimizer, simulation = torch.optim.SGD(net.parameters(), lr=0.5), Simulation(feedback)
+    generators = [torch.Generator().manual_seed(rank) for rank in range(ranks)]
+    for step in range(steps):
+        inputs = (torch.randn(16, 64, generator=each) for each in generators)
+        losses = ((net(x) - x).square().mean() for x in inputs)
+        gradients = [torch.autograd.grad(each, list(net.parameters())) for each in losses]
+        simulation.step(optimizer, gradients, compresses=step >= exact_steps)
+    return net
+
+
+@pytest.mark.parametrize(("ranks", "feedback"), [(3, True), (2, False)])
+def test_script_equals_a_simulation(scripts, ranks, feedback):
+    scripts.write(DDP_SCRIPT, "[step() for _ in range(8)]", SAVE)
+    settings = sets("compress.name=mine.py:Threshold", f"compress.own.feedback={feedback}")
+    assert "mine.py:Threshold sends" in scripts.run(*settings, ranks=ranks)
+    assert "unused_settings" not in scripts.read("summary.json")
+    first, *others = scripts.saved("weights", ranks)
+    assert all(first[name].equal(each[name]) for each in others for name in first)
+    assert_weights(first, simulate_script(ranks, 8, feedback, exact_steps=2), 1e-5)
+    with pytest.raises(AssertionError):
+        assert_weights(first, simulate_script(ranks, 8, not feedback, exact_steps=2), 1e-5)
+
+
+def test_distributed_optimizer_takes_the_class_and_saves_its_state(scripts):
+    own_loop = DDP_SCRIPT.replace('dist.init_process_group("gloo")', "import lockstep, mine")
+    own_loop = own_loop.replace("dist.get_rank()", "lockstep.init() or lockstep.rank()")
+    scripts.write(
+        own_loop.replace("DDP(net)", "net"),
+        """
+        def wrapped():
+            return lockstep.DistributedOptimizer(
+                torch.optim.SGD(net.parameters(), lr=0.5), net.named_parameters(),
+                compression=mine.Threshold, settings={"compress.own.feedback": True})
+        optimizer = wrapped()
+        [step() for _ in range(4)]
+        state = optimizer.compression_state_dict()
+        optimizer = wrapped()
+        optimizer.load_compression_state_dict(state)
+        [step() for _ in range(4)]
+        """,
+        SAVE,
+    )
+    scripts.run(ranks=3)
+    assert_weights(scripts.saved("weights", 3)[2], simulate_script(3, 8, True, exact_steps=0), 1e-5)
+
+
+def test_model_file_equals_a_simulation(project):
+    project.train("compress.name=mine.py:Threshold", FEEDBACK, "compress.min_elements=1", ranks=3)
+    plain, simulation, size = Plain(project), Simulation(feedback=True), BATCH // 3
+    optimizer = adamw(plain.model.parameters())
+    for step in range(STEPS):
+        batches = (plain.batch("train", step % 7 * BATCH + rank * size, size) for rank in range(3))
+        parameters = list(plain.model.parameters())
+        simulation.step(
+            optimizer, [torch.autograd.grad(plain.loss(each), parameters) for each in batches]
+        )
+    assert_weights(project.weights(), plain.model, 1e-4)
+    assert (project.path / "run/torch-code/mine.py").exists()
+
+
+@pytest.mark.parametrize("rule", ["bulk", "local_sgd", "delayed"])
+def test_model_file_resumes_with_the_same_bits(project, rule):
+    settings = [
+        "compress.name=mine.py:Noisy",
+        FEEDBACK,
+        "compress.min_elements=1",
+        f"sync.name={rule}",
+    ]
+    settings += {"local_sgd": ["sync.period=2"], "delayed": ["sync.delayed.warmup_steps=2"]}.get(
+        rule, []
+    )
+    whole = project.train(*settings, "checkpoint.every_steps=10", ranks=2)
+    assert whole["compressed_share"] != 1
+    shutil.rmtree(project.path / "run/checkpoints/step-20")
+    (project.path / "run/summary.json").unlink()
+    assert hashes(project.resume(ranks=2)) == hashes(whole)
+
+
+def test_script_keeps_the_state_across_a_stop_and_its_own_random_numbers(scripts):
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        if os.path.exists("saved"):
+            net.load_state_dict(torch.load("saved"))
+        [step() for _ in range(6)]
+        expected = torch.Generator().manual_seed(rank)
+        [torch.randn(16, 64, generator=expected) for _ in range(6)]
+        assert torch.rand(1) == torch.rand(1, generator=expected)
+        if rank == 0:
+            torch.save(net.state_dict(), "saved")
+        sys.exit(75)
+        """,
+    )
+    with (scripts.path / "mine.py").open("a") as file:
+        file.write("class Counts(Noisy):\n def compress(self, tensor):\n")
+        file.write("  print('call', self.calls, flush=True); return super().compress(tensor)\n")
+    arguments = sets("compress.name=mine.py:Counts", FEEDBACK)
+    assert "call 4" not in scripts.run(*arguments, ranks=2, status=75)
+    said = scripts.run(*arguments, ranks=2, status=75)
+    assert "continues with its state" in said and "call 7" in said and "call 0" not in said
+    (scripts.path / "saved").unlink()
+    said = scripts.run(*arguments, ranks=2, status=75)
+    assert "begins anew" in said and "call 0" in said
+
+
+def test_deltas_of_a_rule_are_compressed_and_nan_is_not_hidden(scripts):
+    scripts.write(DDP_SCRIPT, "[step() for _ in range(40)]")
+    rule = sets("sync.name=local_sgd", "sync.period=2", "compress.name=mine.py:TopK", FEEDBACK)
+    scripts.run(*rule, ranks=2)
+    assert scripts.read("summary.json")["sync"]["share_of_ddp_bytes"] < 0.1
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        [step() for _ in range(4)]
+        hook = net[0].weight.register_hook(lambda each: each * (float("nan") if rank else 1))
+        model(torch.randn(16, 64)).sum().backward()
+        assert net[0].weight.grad.isnan().all()
+        hook.remove()
+        [step() for _ in range(2)]
+        assert net[0].weight.isfinite().all()
+        """,
+    )
+    shutil.rmtree(scripts.path / "run")
+    scripts.run(*sets("compress.name=mine.py:Sign", FEEDBACK), ranks=2)
+
+
+def test_first_call_names_the_fault_of_a_class(scripts):
+    """Two encoders in one process stand for the ranks, which saves five launches."""
+    scripts.write(
+        """
+        import lockstep, mine, torch
+        from lockstep._base.own_compressor import OwnCompressor, register
+        for name in "Flat Half NumberInPayload ScaleInContext Raises KeepsFunction".split():
+            ranks = [OwnCompressor(register(getattr(mine, name))) for _ in range(2)]
+            try:
+                messages = [each.encode({"w": torch.randn(8, 4)}, 0) for each in ranks]
+                ranks[0].decode(messages, 0, [torch.empty(8, 4)])
+            except lockstep.LockstepError as error:
+                print(error)
+        """
+    )
+    said = scripts.run()
+    for text in (
+        "Flat, for 'w': decompress() returned the shape torch.Size([32]), not torch.Size([8, 4])",
+        "Half, for 'w': decompress() returned the dtype torch.float16, not torch.float32",
+        "NumberInPayload, for 'w': the payload has a float",
+        "ScaleInContext, for 'w': the ranks decode the payload of rank 1 differently",
+        "Raises raised AttributeError",
+        "KeepsFunction, for 'w': the attributes of its instance cannot be saved",
+    ):
+        assert text in said
+
+
+def test_faults_end_the_job_with_a_clear_error(scripts, project):
+    scripts.write(DDP_SCRIPT, "[step() for _ in range(4)]")
+    for name, text in (
+        ("mine.py:ScaleInContext", "put everything into it that differs"),
+        ("mine.py:Missing", "does not define Missing"),
+        ("other.py:TopK", "there is no file"),
+        ("mine.py", "add the name of the class"),
+    ):
+        assert text in scripts.run("--set", f"compress.name={name}", "train.py", ranks=2, status=2)
+    settings = "compress.name=mine.py:Flat", "compress.min_elements=1"
+    assert "returned the shape" in project.train(*settings, run="other", ranks=2, status=2)
