@@ -3,7 +3,7 @@
 
   tests/cluster/slow_link.sh --hosts 4 --mbit 0 -- bench/traffic/counted.py LOCKSTEP DATA
 
-DATA is shakespeare.h5. The kernel's count is the difference between a short and a long study,
+DATA is shakespeare.h5. The kernel's count is the difference between a short and a long run,
 without the headers of Ethernet, IP and TCP. This file is also the script and the compressor.
 """
 
@@ -20,6 +20,8 @@ HERE = Path(__file__).resolve()
 HOSTS, HEADER_BYTES, STEPS = 4, 66, (40, 88)
 OF_A_CONFIG = """allreduce.name=ring allreduce.name=tree compress.name=int4 compress.name=powersgd
     sync.name=local_sgd sync.name=gossip""".split()
+STEADY = """device.cpu.threads=1 compress.exact_steps=0 compress.sample_every=0 eval.microbatches=1
+    checkpoint.best=false""".split()
 # The argument of the script, and a setting.
 OF_A_SCRIPT = [("ddp", "compress.name=int8"), ("ddp", f"compress.name={HERE}:Signs")]
 OF_A_SCRIPT += [("hook", "compress.name=none"), ("rule", "compress.name=none")]
@@ -65,17 +67,17 @@ def sent_by(host: int) -> int:
     return size - HEADER_BYTES * packets
 
 
-def compare(program: str, name: str, arguments: list[str]) -> None:
-    totals = []
-    for steps in STEPS:
-        with tempfile.TemporaryDirectory() as folder:
-            options = f"-n {HOSTS} --repeat 1 --steps {steps} --output {folder}".split()
-            before = list(map(sent_by, range(HOSTS)))
-            subprocess.run(
-                [program, "scale", *options, *arguments], check=True, capture_output=True
-            )
-            totals.append([sent_by(host) - before[host] for host in range(HOSTS)])
-            row = next(csv.DictReader(Path(folder, "scaling.csv").read_text().splitlines()))
+def compare(program: str, name: str, command: str, arguments: list[str]) -> None:
+    def launch(*words: str) -> list[int]:
+        """Returns the bytes that each host has sent."""
+        before = list(map(sent_by, range(HOSTS)))
+        subprocess.run([program, *words, f"-n{HOSTS}", *arguments], check=True, capture_output=True)
+        return [sent_by(host) - before[host] for host in range(HOSTS)]
+
+    with tempfile.TemporaryDirectory() as folder:
+        totals = [launch(command, f"--steps={n}", f"--run-dir={folder}/{n}") for n in STEPS]
+        launch("scale", "--repeat=1", f"--steps={STEPS[0]}", f"--output={folder}/study")
+        row = next(csv.DictReader(Path(folder, "study/scaling.csv").read_text().splitlines()))
     kernel = [(long - short) / (STEPS[1] - STEPS[0]) for short, long in zip(*totals)]
     most, mean = float(row["wire_bytes_per_step"]), float(row["mean_wire_bytes_per_step"])
     ratios = f"{most / max(kernel):.3f} | {mean * HOSTS / sum(kernel):.3f}"
@@ -86,10 +88,10 @@ def main(program: str, data: str) -> None:
     print("| Variant | Busiest rank (MB) | Mean (MB) | Busiest / kernel | Mean / kernel |")
     config = [str(HERE.parents[2] / "configs/shakespeare_char_gpt.yaml"), f"-sdata.files={data}"]
     for setting in OF_A_CONFIG:
-        compare(program, setting, [*config, "-sdevice.cpu.threads=1", "--set", setting])
+        compare(program, setting, "train", [*config, *(f"-s{each}" for each in (*STEADY, setting))])
     for method, setting in OF_A_SCRIPT:
         name = f"script: {method}, {setting.rpartition(':')[2]}"
-        compare(program, name, ["--set", setting, "--", str(HERE), method])
+        compare(program, name, "run", ["--set", setting, "--", str(HERE), method])
 
 
 if __name__ == "__main__":

@@ -43,6 +43,8 @@ void HostTransport::transfer(std::span<const Send> sends, std::span<const Recv> 
     std::int64_t bytes = 0;
     for (const Send& send : outgoing) bytes += static_cast<std::int64_t>(send.data.bytes());
     count(static_cast<std::int64_t>(outgoing.size()), bytes);
+    for (const Send& send : outgoing)  // an all-to-all also sends to the rank itself
+      if (send.to == rank_) process_traffic().host_bytes -= static_cast<std::int64_t>(send.data.bytes());
   });
 }
 

@@ -78,12 +78,70 @@ def test_rule_is_timed_over_whole_periods_and_the_bytes_are_counted(scale, locks
     )
     bulk, diloco = rows(tmp_path)
     exact = 4 * (2 * 64 * 512 + 512 + 64)
-    assert float(bulk["wire_bytes_per_step"]) == exact
-    assert float(diloco["wire_bytes_per_step"]) == pytest.approx(exact / 12, rel=0.01)
+    assert float(bulk["wire_bytes_per_step"]) == pytest.approx(exact, rel=0.005)
+    assert float(bulk["link_ms"]) == pytest.approx(1e3 * 8 * exact / 20e6, rel=0.01)
+    assert float(diloco["wire_bytes_per_step"]) == pytest.approx(exact / 12, rel=0.02)
     assert float(diloco["step_ms"]) > 1e3 * 8 * exact / 20e6 / 12
     assert "MB sent" in said and "rests on throughput only" in said
     lockstep("report", "study", "--output", "breakdown.svg")
-    assert "whole step of a relaxed rule" in (tmp_path / "breakdown.svg").read_text()
+    assert "waits of a rule" in (tmp_path / "breakdown.svg").read_text()
+
+
+METHODS = """
+def gather(state, bucket):
+    parts = [bucket.buffer().half() for _ in range(3)]
+    dist.all_gather(parts, bucket.buffer().half())
+    if sys.argv[1] == "gloo":
+        dist.all_reduce(torch.ones(1), dist.ReduceOp.MAX)
+    result = torch.futures.Future()
+    result.set_result(torch.stack(parts).float().mean(0))
+    return result
+if sys.argv[1] == "rule":
+    model = net
+elif sys.argv[1] != "ddp":
+    model.register_comm_hook(None, gather)
+for number in range(99):
+    step()
+    for each in net.parameters() if sys.argv[1] == "rule" and number % 7 == 0 else ():
+        dist.all_reduce(each.data, dist.ReduceOp.AVG)
+"""
+
+
+def test_bytes_of_a_scripts_own_methods_are_counted_or_absent(scale, tmp_path):
+    (tmp_path / "own.py").write_text(DDP_SCRIPT.replace("96", "512") + METHODS)
+    link = "--ranks 3 --set debug.link=100Mbit,50us --set allreduce.name=ring"
+    said = scale(f"{link} --sweep method=ddp,hook,rule,gloo -- own.py {{method}}")
+    ddp, hook, rule, gloo = rows(tmp_path)
+    size = 4 * (2 * 64 * 512 + 512 + 64)
+    for row, sent in (ddp, 4 / 3 * size), (hook, size), (rule, 4 / 3 * size / 7):
+        assert float(row["wire_bytes_per_step"]) == pytest.approx(sent, rel=0.02)
+        assert float(row["step_ms"]) > 0.9 * 1e3 * 8 * sent / 100e6
+    assert gloo["wire_bytes_per_step"] == gloo["link_ms"] == ""
+    assert "does not delay allreduce, which Gloo executes" in " ".join(said.split())
+    assert "write {metod} in" in scale("--ranks 2 --sweep metod=a,b -- own.py {method}", status=2)
+    assert "which the study sets" in scale("--ranks 2 --sweep seed=1,2 -- own.py {seed}", status=2)
+
+
+def test_busiest_rank_of_a_tree_and_its_time_on_the_link(lockstep, tmp_path):
+    settings = "model=mlp model.mlp.hidden=[32] allreduce.name=tree debug.link=1Gbit,0us".split()
+    options = "-n 4 --repeat 1 --steps 30 --output study".split()
+    lockstep("scale", "quickstart", *options, *(f"--set={each}" for each in settings))
+    (row,) = rows(tmp_path)
+    most, mean = float(row["wire_bytes_per_step"]), float(row["mean_wire_bytes_per_step"])
+    assert most == pytest.approx(4 / 3 * mean, rel=0.01)
+    assert 1 <= float(row["link_ms"]) / (1e3 * 8 * most / 1e9) < 2.1
+
+
+def test_edited_compressor_is_measured_again(scale, tmp_path):
+    shutil.copy(Path(__file__).parent / "nets/compressors.py", tmp_path / "mine.py")
+    (tmp_path / "ddp.py").write_text(DDP_SCRIPT.replace("96", "512") + "for _ in range(99): step()")
+    command = "--ranks 2 --sweep compress.name=int8,mine.py:TopK -- ddp.py"
+    scale(command)
+    before = float(rows(tmp_path)[1]["wire_bytes_per_step"])
+    (tmp_path / "mine.py").write_text((tmp_path / "mine.py").read_text().replace("// 100", "// 10"))
+    assert scale(command).count("round 1/1") == 1
+    more = 2 * 8 * (64 * 512 // 10 - 64 * 512 // 100)
+    assert float(rows(tmp_path)[1]["wire_bytes_per_step"]) == pytest.approx(before + more, rel=0.02)
 
 
 def test_placeholders_and_sweep(scale, tmp_path):

@@ -6,6 +6,7 @@
 #include <filesystem>
 #include <fstream>
 #include <regex>
+#include <set>
 
 #include "tests/support/scratch_directory.h"
 #include "tests/tools/scaling/made_study.h"
@@ -73,23 +74,24 @@ TEST(StudyReport, gives_the_bytes_sent_and_opens_with_its_conclusion) {
   const Study study = swept_study();
   EXPECT_PRED2(holds, file_of(study, "scaling.md"), "| MB sent |");
   EXPECT_PRED2(holds, file_of(study, "scaling.md"), "| 2.00 |");
-  EXPECT_PRED2(holds, file_of(study, "scaling.csv"), ",wire_bytes_per_step\n");
-  EXPECT_PRED2(holds, file_of(study, "scaling.csv"), ",8e+06\n");
+  EXPECT_PRED2(holds, file_of(study, "scaling.csv"),
+               ",wire_bytes_per_step,mean_wire_bytes_per_step,link_ms\n");
+  EXPECT_PRED2(holds, file_of(study, "scaling.csv"), ",8e+06,,\n");
   const std::vector<std::string> findings = study_report(study).findings;
   EXPECT_PRED2(holds, findings.front(), "(weak scaling): allreduce.name=tree, compress.name=int8, with");
   EXPECT_EQ(
       std::ranges::count_if(findings, [](const auto& each) { return each.starts_with("Weak scaling"); }), 2);
 }
 
-TEST(StudyReport, gives_each_swept_setting_a_panel_in_which_it_selects_the_colours) {
+TEST(StudyReport, one_swept_setting_selects_the_colours_and_one_the_markers) {
   const std::string figure = file_of(swept_study(), "speedup.svg");
   const std::regex line(R"re(fill="none" stroke="(#0072b2|#d55e00)")re");
   std::string colours;
   for (auto each = std::sregex_iterator(figure.begin(), figure.end(), line); each != std::sregex_iterator();
        ++each)
     colours += (*each)[1] == "#0072b2" ? 'a' : 'b';
-  EXPECT_EQ(colours, "aabbabab");
-  for (const char* text : {">Speed-up by allreduce.name<", ">Speed-up by compress.name<", ">ring<", ">int8<"})
+  EXPECT_EQ(colours, "aabb");
+  for (const char* text : {">allreduce.name=ring<", ">compress.name=int8<"})
     EXPECT_PRED2(holds, figure, text);
   EXPECT_FALSE(holds(figure, "weak scaling"));
   EXPECT_PRED2(holds, file_of(swept_study(), "breakdown.svg"), ">2 ranks x 64, tree, int8<");
@@ -104,8 +106,43 @@ TEST(StudyReport, stores_and_draws_the_evaluations_of_trainings) {
         {.reached = true, .steps = 9, .samples = 99, .seconds = 30, .evaluations = {{10, 0.5}, {30, 0.9}}}};
   const Study stored = read_study(study_text(study), "scaling.json");
   EXPECT_EQ(stored.points.back().target_runs.front().evaluations.back().value, 0.9);
-  for (const char* text : {">seconds<", ">accuracy<", ">target<", "by compress.name<"})
+  for (const char* text : {">seconds<", ">accuracy<", ">target<", ">compress.name=int8<"})
     EXPECT_PRED2(holds, file_of(stored, "curves.svg"), text);
+}
+
+TEST(StudyReport, each_curve_of_three_swept_settings_has_its_own_look_and_the_range_of_its_seeds) {
+  Wanted wanted{.ranks = {2}, .modes = {Mode::weak}, .batch = 8};
+  for (const char* first : {"a.x=1", "a.x=2", "a.x=3"})
+    for (const char* second : {"b.y=1", "b.y=2"})
+      for (const char* third : {"c.z=1", "c.z=2"}) wanted.settings.push_back({first, second, third});
+  Study study = plan_study(wanted);
+  study.target = "loss 1";
+  for (Point& point : study.points) {
+    point.launches = {made_launch(even(100), 2)};
+    point.launches.front().wire_bytes = 1e6;
+    for (const double last : {0.5, 0.9})
+      point.target_runs.push_back({.reached = true,
+                                   .steps = 2,
+                                   .samples = 2,
+                                   .seconds = 4 * last,
+                                   .evaluations = {{1, 2, 1}, {2, last, 2}}});
+  }
+  const std::string figure = file_of(study, "curves.svg");
+  const std::regex look(
+      R"re(<g |class="band"|fill="none" stroke="#\w+" stroke-width="2" stroke-dasharray="[^"]*")re");
+  std::vector<std::multiset<std::string>> panels;
+  for (auto each = std::sregex_iterator(figure.begin(), figure.end(), look); each != std::sregex_iterator();
+       ++each)
+    each->str() == "<g " ? void(panels.emplace_back()) : void(panels.back().insert(each->str()));
+  ASSERT_EQ(panels.size(), 2);
+  for (const auto& panel : panels) {
+    EXPECT_EQ(panel.count("class=\"band\""), 6);
+    EXPECT_EQ(panel.size(), 12);
+    EXPECT_EQ(std::set(panel.begin(), panel.end()).size(), 7);
+  }
+  EXPECT_PRED2(holds, figure, ">c.z=2<");
+  EXPECT_PRED2(holds, file_of(study, "time-to-target.svg"), "(2.00 to 3.60)");
+  EXPECT_PRED2(holds, file_of(study, "bytes.svg"), "sent by the busiest rank");
 }
 
 TEST(StudyReport, keeps_advice_out_of_the_text_to_paste_and_gives_one_communication_time) {
@@ -120,8 +157,11 @@ TEST(StudyReport, keeps_advice_out_of_the_text_to_paste_and_gives_one_communicat
 TEST(StudyReport, every_file_discloses_emulation) {
   Study study = weak_study();
   study.outlook.points = {{.mode = Mode::weak, .ranks = 64, .batch = 2048, .step_ms = 250}};
-  study.points[0].target_runs = {
-      {.reached = true, .steps = 1, .samples = 1, .seconds = 1, .evaluations = {{1, 0.5}}}};
+  for (Point& point : study.points) {
+    point.target_runs = {
+        {.reached = true, .steps = 1, .samples = 1, .seconds = 1, .evaluations = {{1, 0.5}}}};
+    for (Launch& launch : point.launches) launch.wire_bytes = 1e6;
+  }
   for (const bool emulated : {false, true}) {
     if (emulated) {
       study.config = "debug:\n  step_ms: 100  # --set\n";
