@@ -134,7 +134,7 @@ def test_fixed_seed_is_noticed(scale, tmp_path):
 def test_rule_that_does_not_apply_is_dropped(scale, tmp_path):
     said = scale("--choose --sweep preset=across_sites -- train.py fsdp")
     assert "dropped:" in said and "FSDP" in stored(tmp_path)["points"][1]["failure"]
-    assert "\nNone helps" in said and "seed=" not in said
+    assert "\nUndecided: 1 of the 1 candidate could not" in said and "seed=" not in said
 
 
 def test_choice_for_a_model_file_undoes_its_own_settings(lockstep, warm_python, tmp_path):
@@ -161,3 +161,19 @@ def test_choice_for_a_model_file_undoes_its_own_settings(lockstep, warm_python, 
 def test_rejected(lockstep, tmp_path, arguments, message):
     (tmp_path / "train.py").write_text(SCRIPT)
     assert message in lockstep("scale", *arguments.split(), "--", "train.py", status=2)
+
+
+def test_scripts_own_hook_is_a_candidate(scale, tmp_path):
+    hook = """
+from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import fp16_compress_hook
+if "half" in sys.argv:
+    model.register_comm_hook(None, fp16_compress_hook)
+optimizer ="""
+    (tmp_path / "train.py").write_text(SCRIPT.replace("\noptimizer =", hook))
+    sweeps = "--sweep hook=none,half --sweep compress.name=none,fp16"
+    said = scale(f"--choose --set debug.link=4Mbit,50us {sweeps} -- train.py fixed {{hook}}")
+    points = json.loads((tmp_path / "study/scaling.json").read_text())["points"]
+    trained = [sorted(each["settings"]) for each in points if each["target_runs"]]
+    assert len(points) == 4 and ["compress.name=none", "hook=half"] in trained
+    assert ["compress.name=fp16", "hook=half"] not in trained
+    assert "and the script's arguments for hook=" in said and "--set hook" not in said

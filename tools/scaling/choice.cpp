@@ -10,6 +10,7 @@
 #include "launch/shell_text.h"
 #include "tools/scaling/analysis.h"
 #include "tools/scaling/run_times.h"
+#include "tools/scaling/script_study.h"
 #include "tools/scaling/tables.h"
 
 namespace lockstep::scaling {
@@ -99,6 +100,11 @@ Noise noise_of(const Study& study) {
     }
   }
   return !has_pairs ? Noise::seeds : all_equal ? Noise::nothing : Noise::arithmetic;
+}
+
+/// A compressor that gives way to a script's hook would only repeat the candidate without it.
+bool has_idle_compressor(const Point& point) {
+  return point.sync.compressor != "none" && std::ranges::count(point.unused_settings, "compress.name") > 0;
 }
 
 double bound(const Estimate& each, double limit) { return std::isnan(limit) ? each.value : limit; }
@@ -191,11 +197,15 @@ std::string gap_text(const Study& study, const Estimate& gap) {
          (std::isnan(gap.low) ? "" : fmt::format(" ({} to {})", text(gap.low), text(gap.high)));
 }
 
-std::string set_options(const Point& point) {
-  std::vector<std::string> options;
+std::string set_options(const Study& study, const Point& point) {
+  std::string options, arguments;
   for (const std::string& setting : point.settings)
-    options.push_back("--set " + launch::shell_quote(setting));
-  return fmt::format("{}", fmt::join(options, " "));
+    if (study.script && is_argument(study.script->command, setting))
+      arguments += (arguments.empty() ? "" : ", ") + setting;
+    else
+      options += (options.empty() ? "--set " : " --set ") + launch::shell_quote(setting);
+  if (arguments.empty()) return options;
+  return options + (options.empty() ? "" : " and ") + "the script's arguments for " + arguments;
 }
 
 std::string standing_text(const Candidate& candidate) {
@@ -204,8 +214,7 @@ std::string standing_text(const Candidate& candidate) {
     case Standing::failed:
       return "dropped: " + failure.substr(0, failure.find('\n'));
     case Standing::no_faster:
-      if (!candidate.point->unused_settings.empty())
-        return "dropped: " + settings_text(candidate.point->unused_settings) + " has no effect";
+      if (has_idle_compressor(*candidate.point)) return "dropped: the compressor is not applied";
       return "dropped: saves under 10 % of a step";
     case Standing::diverged:
       return "rejected: diverged";
@@ -283,9 +292,7 @@ bool is_worth_training(const Study& study, const Point& point) {
     const auto same = std::ranges::find(base, launch.round, &Launch::round);
     return same != base.end() && same->step_ms >= kLeastSpeedup * launch.step_ms;
   };
-  // A compressor that gives way to a script's hook would repeat the candidate without it.
-  const bool is_idle = std::ranges::count(point.unused_settings, "compress.name") > 0;
-  return point.failure.empty() && !is_idle && std::ranges::any_of(point.launches, saves);
+  return point.failure.empty() && !has_idle_compressor(point) && std::ranges::any_of(point.launches, saves);
 }
 
 std::optional<std::size_t> next_choice_training(const Study& study, int seeds) {
@@ -404,7 +411,8 @@ std::string choice_text(const Study& study) {
                   *open = soonest(candidates, Standing::undecided);
   std::vector<std::string> sentences;
   if (best != nullptr)
-    sentences.push_back(fmt::format("Use {}. It {}.", set_options(*best->point), result_text(study, *best)));
+    sentences.push_back(
+        fmt::format("Use {}. It {}.", set_options(study, *best->point), result_text(study, *best)));
   if (open != nullptr && open->pairs == 0) {
     sentences.emplace_back("Undecided: the study has not trained all settings yet.");
   } else if (open != nullptr && may_win(*open, best)) {
