@@ -56,7 +56,6 @@ _served: dict[int, Served] = {}
 _replies: dict[int, Any] = {}  # by thread
 
 
-@ctypes.CFUNCTYPE(ctypes.c_void_p, ctypes.c_char_p)
 def _serve(text: bytes) -> int:
     request = json.loads(text)
     action, key, reply = request.pop("do"), request.pop("id"), None
@@ -73,5 +72,8 @@ def _serve(text: bytes) -> int:
     return ctypes.addressof(kept)
 
 
+_callback = ctypes.CFUNCTYPE(ctypes.c_void_p, ctypes.c_char_p)(_serve)
+
+
 def install() -> None:
-    library().lockstep_private_serve_compressor(_serve)
+    library().lockstep_private_serve_compressor(_callback)

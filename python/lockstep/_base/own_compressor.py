@@ -225,7 +225,7 @@ class OwnCompressor:
             _unpacked(state, torch.device("cpu"))
         except (pickle.PickleError, TypeError, AttributeError):
             problem = "the attributes of its instance cannot be saved with a checkpoint"
-            hint = "keep tensors, numbers, strings, lists and dicts there, and the rest in the class"
+            hint = "keep tensors, numbers, lists and dicts there, and other objects in the class"
             raise self._error(name, problem, hint) from None
         return state
 

@@ -175,7 +175,7 @@ class Parameters:
 
     def reject_edits(self, rule: str) -> None:
         """Raises if that pass has changed them, because the true ones lack that change. Call it
-        after the backward pass, which a pass with the moving average of the weights does not have."""
+        after the backward pass, which a pass with the moving average does not have."""
         if self.marked is None:
             return
         self.was_predicted = True
