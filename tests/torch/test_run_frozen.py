@@ -97,6 +97,15 @@ def test_edits_in_the_queue_and_between_starts_change_nothing(job):
     assert "saw old old old old old new" in job.start(status=0)
 
 
+def test_own_compressor_is_frozen_even_outside_the_project(job, tmp_path_factory):
+    file = tmp_path_factory.mktemp("elsewhere") / "mine.py"
+    file.write_text("print('imported old')\nclass Mine: compress = decompress = print")
+    job.write({"train.py": SCRIPT})
+    job.submit("--set", f"compress.name={file}:Mine", "--", "train.py")
+    file.write_text(file.read_text().replace("old", "new"))
+    assert "imported old" in job.start(status=0)
+
+
 def test_resubmission_keeps_the_code_until_it_is_reloaded(job):
     job.write({"train.py": SCRIPT + "print('saw', helper.VALUE)", "helper.py": "VALUE = ("})
     job.submit("--", "train.py")

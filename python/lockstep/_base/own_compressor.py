@@ -71,7 +71,7 @@ def load(name: str) -> Any:
 
 
 def _checksum(tensor: Tensor) -> int:
-    return int(tensor.contiguous().view(torch.int32).sum()) % 2**31
+    return int(tensor.contiguous().view(torch.int32).sum(dtype=torch.int32)) % 2**31
 
 
 def _packed(state: object) -> bytes:

@@ -100,6 +100,24 @@ def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
         )
 
 
+def test_own_class_runs_on_the_gpu_and_gives_the_weights_of_a_cpu_run(scripts):
+    (scripts.path / "mine.py").write_text("""
+class Positive:
+    def compress(self, tensor):
+        print("on", tensor.device.type, flush=True)
+        return [tensor > 0, tensor[tensor > 0]], None
+
+    def decompress(self, payload, _):
+        return payload[1].new_zeros(payload[0].shape).masked_scatter(*payload)
+""")
+    scripts.write(START, BUCKETS, TRAIN)
+    settings = ["compress.name=mine.py:Positive", "compress.own.feedback=true"]
+    expected = [each[0] for each in train(scripts, settings, "cpu", 3)]
+    results = [each[0] for each in train(scripts, settings, "cuda", 3)]
+    assert "on cuda" in scripts.log and "on cpu" not in scripts.log
+    torch.testing.assert_close(results, expected, rtol=0, atol=1e-4)
+
+
 def test_hsdp_within_nodes_compresses_between_them_without_waits(scripts):
     scripts.write(START, FSDP.replace("(3,)", "(4,)"), TRAIN)
     settings = [*INT4, "fsdp.within_nodes=true", "debug.link=1Gbit,5us", "debug.ranks_per_node=2"]

@@ -18,6 +18,7 @@ import torch.distributed as dist
 from torch import load as unpatched_load, save as unpatched_save
 from torch.optim import Optimizer
 
+from ..._base.drift import checksums
 from ..._base.kept.code import replacing
 from ..._base.own_compressor import OwnCompressor
 from ..._base.run_files import COMPRESSOR_STATE_FILE
@@ -92,10 +93,9 @@ class OwnCodec(Codec):
         return dict(key=self._key(), steps=self.steps, attributes=attributes, residuals=self.state)
 
 
-def _checksum(optimizer: Optimizer) -> int:
+def _checksums(optimizer: Optimizer) -> list[list[int]]:
     weights = (each.detach() for group in optimizer.param_groups for each in group["params"])
-    local = (each.to_local() if hasattr(each, "to_local") else each for each in weights)
-    return sum(int(each.contiguous().view(-1).view(torch.uint8).sum()) for each in local)
+    return checksums(each.to_local() if hasattr(each, "to_local") else each for each in weights)
 
 
 class OwnState(Observer):
@@ -112,7 +112,7 @@ class OwnState(Observer):
             return
         with contextlib.suppress(OSError, RuntimeError, EOFError, pickle.UnpicklingError):
             found = unpatched_load(self.path, "cpu", weights_only=True)
-            stored[:] = found["codecs"] if found["weights"] == _checksum(optimizer) else []
+            stored[:] = found["codecs"] if found["weights"] == _checksums(optimizer) else []
         self.directory.note(
             "the compressor continues with its state of the last stop"
             if stored
@@ -122,10 +122,10 @@ class OwnState(Observer):
     def finish(self, stopped: bool) -> None:
         if not stopped:
             self.path.unlink(missing_ok=True)
-        elif self.optimizer is not None:
+        elif self.optimizer is not None and (codecs or stored):
             states = [each.state_dict() for each in codecs] + stored
             try:
                 with replacing(self.path) as partial, partial.open("wb") as file:
-                    unpatched_save({"weights": _checksum(self.optimizer), "codecs": states}, file)
+                    unpatched_save({"weights": _checksums(self.optimizer), "codecs": states}, file)
             except (OSError, RuntimeError) as error:
                 self.directory.print(f"warning: cannot store the compressor's state: {error}")
