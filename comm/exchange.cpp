@@ -7,7 +7,6 @@
 #include <utility>
 
 #include "comm/compress/compression.h"
-#include "comm/compress/own.h"
 #include "comm/note.h"
 #include "core/device/trace.h"
 #include "core/error.h"
@@ -57,8 +56,6 @@ void BucketExchange::complete(int slots, const Event& ready) {
     return next_ < chosen_.size() && buckets_[static_cast<std::size_t>(chosen_[next_])].last_slot <= slots;
   };
   if (!is_whole()) return;
-  // Otherwise it would block the backward pass.
-  if (slots < buckets_.back().last_slot && uses_own_compressor(compression_->options())) return;
   stream_->wait(ready);
   for (; is_whole(); ++next_) {
     const auto bucket = static_cast<std::size_t>(chosen_[next_]);

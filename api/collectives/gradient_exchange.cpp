@@ -84,7 +84,8 @@ void GradientExchange::report_share() {
   share_reported_ = numbers_.step >= compression.exact_steps();
   if (!share_reported_) return;
   ranks_.sum(bytes);
-  const std::string& name = compression.options().name;
+  std::string name = compression.options().name;
+  if (name == comm::kOwn.name) name = compression.options().settings(name).text("class");
   if (bytes[1] > 0)
     ranks_.note(comm::compressed_share_text(name == "none" ? "compress.rules" : name, bytes[0] / bytes[1]));
 }

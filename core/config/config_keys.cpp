@@ -110,12 +110,12 @@ void KnownKeys::check(const std::string& key, const Given& given) const {
   if (names_own_class(*known.kind, name.value_or(""))) return;
   const Error error = unknown_name(known.kind->kind, name.value_or(given.value), names);
   const std::string part = part_with_settings(name.value_or(""), names);
-  throw Error(Fault::config, given.origin + ": " + error.what(),
-              names_own_class(*known.kind, name.value_or("") + ":")
-                  ? "add the name of the class: FILE.py:Class"
-              : part.empty() ? error.hint()
-                             : "give only the name '" + part + "' and set its options separately: " +
-                                   known.kind->kind + "." + part + ".KEY=VALUE");
+  std::string hint = error.hint();
+  if (std::ranges::count(names, "own") > 0) hint += "; for your own class, write FILE.py:Class";
+  if (!part.empty())
+    hint = "give only the name '" + part + "' and set its options separately: " + known.kind->kind + "." +
+           part + ".KEY=VALUE";
+  throw Error(Fault::config, given.origin + ": " + error.what(), hint);
 }
 
 Error KnownKeys::unknown(const YamlLeaf& leaf) const {

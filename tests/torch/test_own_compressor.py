@@ -112,6 +112,19 @@ def test_model_file_equals_a_simulation(project):
     assert (project.path / "run/torch-code/mine.py").exists()
 
 
+def test_time_on_the_link_counts_as_a_wait(project):
+    settings = "compress.name=mine.py:Sign", "compress.min_elements=1", "debug.link=0.2Mbit,50us"
+    for rule in (
+        ("bulk",),
+        ("local_sgd", "sync.period=1"),
+        ("delayed", "sync.delayed.warmup_steps=0"),
+    ):
+        summary = project.train(*settings, f"sync.name={rule[0]}", *rule[1:], run=rule[0], ranks=2)
+        link_ms = 1e3 * 8 * summary["wire_bytes_per_step"] / 0.2e6
+        assert summary["exposed_comm_ms"] > 0.7 * link_ms and "mine.py:Sign sends" in project.log
+    assert "saves no time" in project.log
+
+
 @pytest.mark.parametrize("rule", ["bulk", "local_sgd", "delayed"])
 def test_model_file_resumes_with_the_same_bits(project, rule):
     settings = [
@@ -211,7 +224,7 @@ def test_faults_end_the_job_with_a_clear_error(scripts, project):
         ("mine.py:ScaleInContext", "put everything into it that differs"),
         ("mine.py:Missing", "does not define Missing"),
         ("other.py:TopK", "there is no file"),
-        ("mine.py", "add the name of the class"),
+        ("mine.py", "write FILE.py:Class"),
     ):
         assert text in scripts.run("--set", f"compress.name={name}", "train.py", ranks=2, status=2)
     settings = "compress.name=mine.py:Flat", "compress.min_elements=1"

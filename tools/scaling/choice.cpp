@@ -383,9 +383,10 @@ std::string choice_name(std::vector<std::string> settings) {
 }
 
 Table choice_table(const Study& study) {
+  constexpr int kLinkColumn = 2;
   const Point& baseline = baseline_of(study);
   Table table{"Settings on " + size_text(baseline),
-              {"settings", "step ms", "MB sent", "seeds", "speed-up", "gap", "result"},
+              {"settings", "step ms", "link ms", "MB sent", "seeds", "speed-up", "gap", "result"},
               {},
               true};
   const std::vector<Row> rows = rows_of(study);
@@ -394,12 +395,16 @@ Table choice_table(const Study& study) {
     const auto row = std::ranges::find(rows, &point, &Row::point);
     const bool is_timed = row != rows.end();
     table.rows.push_back({choice_name(point.settings), amount_text(is_timed ? row->step_ms.value : kUnknown),
+                          amount_text(is_timed ? row->link_ms : kUnknown),
                           amount_text(is_timed ? row->wire_bytes / 1e6 : kUnknown),
                           std::to_string(point.target_runs.size()), speedup, gap, result});
   };
   add(baseline, "-", "-", "baseline");
   for (const Candidate& each : candidates_of(study))
     add(*each.point, estimate_text(each.speedup), gap_text(study, each.gap), standing_text(each));
+  if (std::ranges::any_of(rows, [](const Row& row) { return std::isfinite(row.link_ms); })) return table;
+  table.headers.erase(table.headers.begin() + kLinkColumn);
+  for (std::vector<std::string>& cells : table.rows) cells.erase(cells.begin() + kLinkColumn);
   return table;
 }
 

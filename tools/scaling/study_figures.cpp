@@ -143,12 +143,12 @@ bool has_one_size(const std::vector<Row>& rows) {
   return rows.size() > 1 && std::ranges::count(rows, ranks(rows.front()), ranks) == std::ssize(rows);
 }
 
-/// Returns " (1.2 to 1.5)" for several trainings.
+/// Returns " (1.2 to 1.5 s)", the range of the times to the target, if there are several trainings.
 std::string seconds_range(const Point& point) {
   const auto [least, most] = std::ranges::minmax(point.target_runs, {}, &TargetRun::seconds);
   return point.target_runs.size() < 2
              ? ""
-             : fmt::format(" ({} to {})", amount_text(least.seconds), amount_text(most.seconds));
+             : fmt::format(" ({} to {} s)", amount_text(least.seconds), amount_text(most.seconds));
 }
 
 /// Returns the mean and the range of some values.
@@ -248,7 +248,7 @@ std::string training_chart(const Study& study, const std::vector<Row>& rows, con
     report::Line& line = chart.lines.back();
     line.marks = seed_marks(*row.point);  // replaces those of a smaller size
     line.band = runs.size() > 1;
-    if (study.chooses) line.name = choice_name(row.curve->settings);
+    if (study.chooses) line.name = choice_name(row.curve->settings) + seconds_range(*row.point);
     line.dots = line.marks.size() <= kMostMarkers;
   }
   if (!study.target.empty() && !curves.empty()) {

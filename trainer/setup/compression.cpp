@@ -127,8 +127,9 @@ void save_start(StateWriter& shared, const std::string& compressor, const comm::
 
 std::string compression_text(const Config& config, const std::string& compressor) {
   const std::size_t rules = config.section("compress").texts("rules").size();
-  if (rules == 0) return compressor;
-  return compressor + " with " + std::to_string(rules) +
+  const std::string name = compressor == "own" ? config.part("compress", "own").text("class") : compressor;
+  if (rules == 0) return name;
+  return name + " with " + std::to_string(rules) +
          (rules == 1 ? " override in compress.rules" : " overrides in compress.rules");
 }
 

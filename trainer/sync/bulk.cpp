@@ -4,6 +4,7 @@
 #include <span>
 
 #include "comm/compress/compression.h"
+#include "comm/compress/own.h"
 #include "trainer/sync/rows.h"
 
 namespace lockstep::trainer {
@@ -33,7 +34,9 @@ class Bulk final : public Synchroniser {
     if (!compression().any()) site_.agreement.sum(site_.exchange.stream());
   }
 
-  void gradients_ready(int slots, const Event& ready) override { site_.exchange.complete(slots, ready); }
+  void gradients_ready(int slots, const Event& ready) override {
+    if (!blocks_) site_.exchange.complete(slots, ready);
+  }
 
   void update() override {
     const std::int64_t squared = await_sums();
@@ -54,6 +57,7 @@ class Bulk final : public Synchroniser {
     Stream& compute = site_.step.compute;
     const Trace::Span span(site_.step.trace, "compute", "wait for sums", compute);
     site_.agreement.begin_wait();
+    if (blocks_) site_.exchange.complete(site_.exchange.buckets().back().last_slot, compute.record());
     if (compression().any()) site_.agreement.sum(site_.exchange.stream(), compression().nonfinite());
     const std::int64_t squared = site_.model.shards().scatters() ? square_shards() : square_first();
     site_.exchange.finish(compute);
@@ -84,6 +88,8 @@ class Bulk final : public Synchroniser {
   }
 
   SyncContext site_;
+  /// The exchange blocks the host, so it runs within the wait, and not during the backward pass.
+  bool blocks_ = comm::uses_own_compressor(compression().options());
 };
 
 SyncTraits describe_bulk(const SyncRequest& /*request*/) { return {}; }

@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "comm/compress/compression.h"
+#include "comm/compress/own.h"
 #include "comm/note.h"
 #include "core/vector/vector.h"
 #include "trainer/sync/rows.h"
@@ -49,6 +50,8 @@ std::string DelayedGradients::text() const {
   std::string text = fmt::format("{}: after {} synchronous steps, gradients are applied {} step(s) later; ",
                                  sync.name, warmup_, delay_);
   if (sync.traits.lead > 0) text += "a rank may run that many steps ahead of the slowest; ";
+  if (comm::uses_own_compressor(site_.exchange.compression().options()))
+    text += "this saves no time, because the exchange of your own compressor cannot overlap; ";
   if (predicts_) return text + prediction_.text();
   if (!keeps_saved_mode_) return text + "weights are not predicted";
   return text +
@@ -153,7 +156,9 @@ void DelayedGradients::send(Sum sum) {
   const bool compressed = site_.exchange.compression().any();
   if (compressed) open_verdict(sum);
   site_.exchange.begin(sum.gradients.span, {numbers_.step + delay_, numbers_.rate, numbers_.scale});
+  site_.agreement.begin_wait();  // a user's compressor blocks here
   site_.exchange.complete(site_.exchange.buckets().back().last_slot, site_.step.compute.record());
+  site_.agreement.end_wait();
   if (compressed)
     commit_compression(sum);
   else

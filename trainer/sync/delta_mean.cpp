@@ -25,7 +25,9 @@ void DeltaMean::advance(FlatSpan start, FlatSpan base, FlatSpan to, std::int64_t
   vector::axpy(-1, site_.step.replica.store().values(), delta, compute);
   vector::scale(mean_.share(), delta, compute);
   site_.exchange.begin(delta, {.step = step});
+  site_.agreement.begin_wait();  // a user's compressor blocks here
   site_.exchange.complete(site_.exchange.buckets().back().last_slot, compute.record());
+  site_.agreement.end_wait();
   mean_.receive(site_.step.collectives, [&] { site_.exchange.finish(compute); });
   // Not the step's skip flag: an f16 overflow sets that on one rank, and skips only the local update.
   vector::fill(rejected_.span, 1, compute);

@@ -174,7 +174,9 @@ void Diloco::send(std::int64_t fragment, std::int64_t step) {
   }
   record_decision();
   exchange.begin(delta_.span, {.step = step}, chosen);
+  site().agreement.begin_wait();  // a user's compressor blocks here
   exchange.complete(exchange.buckets().back().last_slot, compute.record());
+  site().agreement.end_wait();
   receipt_.request(site().step.collectives, exchange.stream());
   sent_ = exchange.stream().record();
 }

@@ -141,7 +141,7 @@ TEST(StudyReport, each_curve_of_three_swept_settings_has_its_own_look_and_the_ra
     EXPECT_EQ(std::set(panel.begin(), panel.end()).size(), 7);
   }
   EXPECT_PRED2(holds, figure, ">c.z=2<");
-  EXPECT_PRED2(holds, file_of(study, "time-to-target.svg"), "(2.00 to 3.60)");
+  EXPECT_PRED2(holds, file_of(study, "time-to-target.svg"), "(2.00 to 3.60 s)");
   EXPECT_PRED2(holds, file_of(study, "bytes.svg"), "sent by the busiest rank");
 }
 
