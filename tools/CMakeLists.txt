@@ -66,6 +66,7 @@ lockstep_library(
           scaling/bottleneck.cpp
           scaling/caveats.cpp
           scaling/choice.cpp
+          scaling/choice_text.cpp
           scaling/findings.cpp
           scaling/forecast_text.cpp
           scaling/launch/calibration.cpp

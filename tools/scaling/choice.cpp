@@ -1,17 +1,12 @@
 #include "tools/scaling/choice.h"
 
-#include <spdlog/fmt/fmt.h>
-#include <spdlog/fmt/ranges.h>
-
 #include <algorithm>
 #include <array>
 #include <cmath>
 
-#include "launch/shell_text.h"
 #include "tools/scaling/analysis.h"
+#include "tools/scaling/candidates.h"
 #include "tools/scaling/run_times.h"
-#include "tools/scaling/script_study.h"
-#include "tools/scaling/tables.h"
 
 namespace lockstep::scaling {
 
@@ -25,28 +20,6 @@ constexpr double kMetricShare = 0.005;  // for other metrics, such as accuracy
 constexpr double kHopelessGap = 3;
 /// The chance that a study approves any candidate whose gap exceeds the tolerance.
 constexpr double kFalseApprovals = 0.05;
-
-enum class Standing {
-  failed,
-  no_faster,
-  diverged,
-  ended_early,
-  worse,
-  missed,
-  not_sooner,
-  undecided,
-  approved
-};
-
-struct Candidate {
-  const Point* point;
-  std::size_t pairs = 0;  ///< the seeds that both it and the baseline have trained with
-  Estimate gap = {};      ///< the larger of those of the best and the final value; positive is worse
-  Estimate speedup = {};  ///< of the time to the target
-  Standing standing = Standing::undecided;
-};
-
-const Point& baseline_of(const Study& study) { return study.points[study.curves.front().points.front()]; }
 
 /// Returns 1 for a metric that should fall, and -1 for one that should rise.
 double sign_of(const Study& study) { return rises(study.metric) ? -1 : 1; }
@@ -68,43 +41,6 @@ auto best_evaluation(const Study& study, const TargetRun& run) {
 
 double best_value(const Study& study, const TargetRun& run) {
   return std::isnan(final_value(run)) ? kUnknown : best_evaluation(study, run)->value;
-}
-
-double tolerance_of(const Study& study) {
-  const std::vector<TargetRun>& runs = baseline_of(study).target_runs;
-  if (study.tolerance > 0 || runs.empty()) return study.tolerance;
-  const double size = std::abs(best_value(study, runs.front()));
-  return study.metric.ends_with("loss") ? std::min(kLossTolerance, kLossShare * size) : kMetricShare * size;
-}
-
-/// What makes the trainings of one setting differ.
-enum class Noise { seeds, arithmetic, nothing };
-
-/// A script that sets its own seed begins each training with the same losses. Equal evaluations would not
-/// show that, because accuracies tie by chance.
-Noise noise_of(const Study& study) {
-  constexpr double kRounding = 1e-4;
-  const auto is_close = [](double one, double other) {
-    return std::abs(one - other) <= kRounding * std::abs(one);
-  };
-  bool has_pairs = false, all_equal = true;
-  for (const Point& point : study.points) {
-    for (std::size_t seed = 1; seed < point.target_runs.size(); ++seed) {
-      const TargetRun &first = point.target_runs.front(), &run = point.target_runs[seed];
-      if (std::isnan(final_value(first) + final_value(run))) continue;
-      if (first.losses.size() < 2 || first.losses.size() != run.losses.size() ||
-          !std::equal(first.losses.begin(), first.losses.end() - 1, run.losses.begin(), is_close))
-        return Noise::seeds;
-      has_pairs = true;
-      all_equal = all_equal && first.losses == run.losses && final_value(first) == final_value(run);
-    }
-  }
-  return !has_pairs ? Noise::seeds : all_equal ? Noise::nothing : Noise::arithmetic;
-}
-
-/// A compressor that gives way to a script's hook would only repeat the candidate without it.
-bool has_idle_compressor(const Point& point) {
-  return point.sync.compressor != "none" && std::ranges::count(point.unused_settings, "compress.name") > 0;
 }
 
 double bound(const Estimate& each, double limit) { return std::isnan(limit) ? each.value : limit; }
@@ -150,7 +86,51 @@ Standing standing_of(const Study& study, const Candidate& candidate) {
   return candidate.speedup.value < kLeastSpeedup ? Standing::not_sooner : Standing::undecided;
 }
 
-/// Returns the candidates in the order of the ladder.
+/// Returns the trainings that a point will probably have had when the choice is made.
+std::size_t likely_count(const Study& study, const Candidate& candidate, int seeds) {
+  const std::size_t done = candidate.point->target_runs.size();
+  if (candidate.standing != Standing::undecided || !is_worth_training(study, *candidate.point)) return done;
+  if (noise_of(study) == Noise::nothing) return std::max<std::size_t>(done, 1);
+  return std::min(static_cast<std::size_t>(seeds), std::max(done, kFewestRepeats) + 1);
+}
+
+}  // namespace
+
+const Point& baseline_of(const Study& study) { return study.points[study.curves.front().points.front()]; }
+
+double tolerance_of(const Study& study) {
+  const std::vector<TargetRun>& runs = baseline_of(study).target_runs;
+  if (study.tolerance > 0 || runs.empty()) return study.tolerance;
+  const double size = std::abs(best_value(study, runs.front()));
+  return study.metric.ends_with("loss") ? std::min(kLossTolerance, kLossShare * size) : kMetricShare * size;
+}
+
+/// A script that sets its own seed begins each training with the same losses. Equal evaluations would not
+/// show that, because accuracies tie by chance.
+Noise noise_of(const Study& study) {
+  constexpr double kRounding = 1e-4;
+  const auto is_close = [](double one, double other) {
+    return std::abs(one - other) <= kRounding * std::abs(one);
+  };
+  bool has_pairs = false, all_equal = true;
+  for (const Point& point : study.points) {
+    for (std::size_t seed = 1; seed < point.target_runs.size(); ++seed) {
+      const TargetRun &first = point.target_runs.front(), &run = point.target_runs[seed];
+      if (std::isnan(final_value(first) + final_value(run))) continue;
+      if (first.losses.size() < 2 || first.losses.size() != run.losses.size() ||
+          !std::equal(first.losses.begin(), first.losses.end() - 1, run.losses.begin(), is_close))
+        return Noise::seeds;
+      has_pairs = true;
+      all_equal = all_equal && first.losses == run.losses && final_value(first) == final_value(run);
+    }
+  }
+  return !has_pairs ? Noise::seeds : all_equal ? Noise::nothing : Noise::arithmetic;
+}
+
+bool has_idle_compressor(const Point& point) {
+  return point.sync.compressor != "none" && std::ranges::count(point.unused_settings, "compress.name") > 0;
+}
+
 std::vector<Candidate> candidates_of(const Study& study) {
   const std::vector<TargetRun>& base = baseline_of(study).target_runs;
   std::vector<Candidate> candidates;
@@ -180,7 +160,6 @@ std::vector<Candidate> candidates_of(const Study& study) {
   return candidates;
 }
 
-/// Returns the candidate of this standing that reaches the target soonest, or null.
 const Candidate* soonest(const std::vector<Candidate>& candidates, Standing standing) {
   const Candidate* best = nullptr;
   for (const Candidate& each : candidates)
@@ -189,58 +168,6 @@ const Candidate* soonest(const std::vector<Candidate>& candidates, Standing stan
   return best;
 }
 
-std::string gap_text(const Study& study, const Estimate& gap) {
-  if (std::isnan(gap.value)) return "-";
-  const int decimals = static_cast<int>(std::clamp(std::ceil(1 - std::log10(tolerance_of(study))), 0.0, 9.0));
-  const auto text = [&](double value) { return fmt::format("{:+.{}f}", value, decimals); };
-  return text(gap.value) +
-         (std::isnan(gap.low) ? "" : fmt::format(" ({} to {})", text(gap.low), text(gap.high)));
-}
-
-std::string set_options(const Study& study, const Point& point) {
-  std::string options, arguments;
-  for (const std::string& setting : point.settings)
-    if (study.script && is_argument(study.script->command, setting))
-      arguments += (arguments.empty() ? "" : ", ") + setting;
-    else
-      options += (options.empty() ? "--set " : " --set ") + launch::shell_quote(setting);
-  if (arguments.empty()) return options;
-  return options + (options.empty() ? "" : " and ") + "the script's arguments for " + arguments;
-}
-
-std::string standing_text(const Candidate& candidate) {
-  const std::string& failure = candidate.point->failure;
-  switch (candidate.standing) {
-    case Standing::failed:
-      return "dropped: " + failure.substr(0, failure.find('\n'));
-    case Standing::no_faster:
-      if (has_idle_compressor(*candidate.point)) return "dropped: the compressor is not applied";
-      return "dropped: saves under 10 % of a step";
-    case Standing::diverged:
-      return "rejected: diverged";
-    case Standing::ended_early:
-      return "rejected: far behind, and ended early";
-    case Standing::worse:
-      return "rejected: the gap is too large";
-    case Standing::missed:
-      return "rejected: missed the target";
-    case Standing::not_sooner:
-      return "rejected: saves under 10 % of the time";
-    case Standing::approved:
-      return "approved";
-    case Standing::undecided:
-      break;
-  }
-  return "undecided";
-}
-
-std::string result_text(const Study& study, const Candidate& candidate) {
-  return fmt::format("reaches the target {} times as fast, with a gap of {} in the {}",
-                     estimate_text(candidate.speedup), gap_text(study, candidate.gap),
-                     metric_text(study.metric));
-}
-
-/// Returns why no candidate can be compared with the baseline, or an empty text.
 std::string baseline_problem(const Study& study) {
   const Point& baseline = baseline_of(study);
   if (!baseline.failure.empty()) return "the uncompressed run has failed";
@@ -249,31 +176,9 @@ std::string baseline_problem(const Study& study) {
   return "";
 }
 
-/// Whether `open` may still be chosen over `approved`, which may be null.
 bool may_win(const Candidate& open, const Candidate* approved) {
   return approved == nullptr || !(open.speedup.value <= approved->speedup.value);
 }
-
-/// Returns what may decide an open candidate.
-std::string advice_for(const Study& study, const Candidate& open) {
-  if (!(open.speedup.low > 1) && open.gap.high <= tolerance_of(study))
-    return "Its training times vary, so an idle machine or more --seeds may decide.";
-  if (noise_of(study) == Noise::arithmetic)
-    return "The script sets its own seed, and its results vary by nondeterministic arithmetic. More --seeds "
-           "repeat it, and may decide.";
-  return "Its gap is not certain to be within the tolerance. More --seeds may decide, or a larger one with "
-         "--choose=GAP.";
-}
-
-/// Returns the trainings that a point will probably have had when the choice is made.
-std::size_t likely_count(const Study& study, const Candidate& candidate, int seeds) {
-  const std::size_t done = candidate.point->target_runs.size();
-  if (candidate.standing != Standing::undecided || !is_worth_training(study, *candidate.point)) return done;
-  if (noise_of(study) == Noise::nothing) return std::max<std::size_t>(done, 1);
-  return std::min(static_cast<std::size_t>(seeds), std::max(done, kFewestRepeats) + 1);
-}
-
-}  // namespace
 
 std::vector<std::size_t> likely_trainings(const Study& study, int seeds) {
   std::vector<std::size_t> counts{baseline_of(study).target_runs.size()};
@@ -370,86 +275,6 @@ std::optional<std::vector<std::string>> chosen_settings(const Study& study) {
   for (const Standing open : {Standing::undecided, Standing::failed})
     if (soonest(candidates, open) != nullptr) return std::nullopt;
   return std::vector<std::string>();
-}
-
-std::string choice_name(std::vector<std::string> settings) {
-  for (std::string& each : settings)
-    if (const std::size_t equals = each.find('=');
-        each.substr(0, equals).ends_with(".name") || each.starts_with("preset="))
-      each.erase(0, equals + 1);
-    else if (const std::size_t dot = each.rfind('.', equals); dot != std::string::npos)
-      each.erase(0, dot + 1);
-  return settings_text(settings);
-}
-
-Table choice_table(const Study& study) {
-  constexpr int kLinkColumn = 2;
-  const Point& baseline = baseline_of(study);
-  Table table{"Settings on " + size_text(baseline),
-              {"settings", "step ms", "link ms", "MB sent", "seeds", "speed-up", "gap", "result"},
-              {},
-              true};
-  const std::vector<Row> rows = rows_of(study);
-  const auto add = [&](const Point& point, const std::string& speedup, const std::string& gap,
-                       const std::string& result) {
-    const auto row = std::ranges::find(rows, &point, &Row::point);
-    const bool is_timed = row != rows.end();
-    table.rows.push_back({choice_name(point.settings), amount_text(is_timed ? row->step_ms.value : kUnknown),
-                          amount_text(is_timed ? row->link_ms : kUnknown),
-                          amount_text(is_timed ? row->wire_bytes / 1e6 : kUnknown),
-                          std::to_string(point.target_runs.size()), speedup, gap, result});
-  };
-  add(baseline, "-", "-", "baseline");
-  for (const Candidate& each : candidates_of(study))
-    add(*each.point, estimate_text(each.speedup), gap_text(study, each.gap), standing_text(each));
-  if (std::ranges::any_of(rows, [](const Row& row) { return std::isfinite(row.link_ms); })) return table;
-  table.headers.erase(table.headers.begin() + kLinkColumn);
-  for (std::vector<std::string>& cells : table.rows) cells.erase(cells.begin() + kLinkColumn);
-  return table;
-}
-
-std::string choice_text(const Study& study) {
-  if (const std::string problem = baseline_problem(study); !problem.empty())
-    return "Undecided: " + problem + ".";
-  const std::vector<Candidate> candidates = candidates_of(study);
-  const Candidate *best = soonest(candidates, Standing::approved),
-                  *open = soonest(candidates, Standing::undecided);
-  std::vector<std::string> sentences;
-  if (best != nullptr)
-    sentences.push_back(
-        fmt::format("Use {}. It {}.", set_options(study, *best->point), result_text(study, *best)));
-  if (open != nullptr && open->pairs == 0) {
-    sentences.emplace_back("Undecided: the study has not trained all settings yet.");
-  } else if (open != nullptr && may_win(*open, best)) {
-    sentences.push_back(fmt::format("Undecided: {} {}. {}", settings_text(open->point->settings),
-                                    result_text(study, *open), advice_for(study, *open)));
-  }
-  if (const auto failed = std::ranges::count(candidates, Standing::failed, &Candidate::standing); failed > 0)
-    sentences.push_back(fmt::format("{}{} of the {} could not be compared, after a failure.",
-                                    sentences.empty() ? "Undecided: " : "", failed,
-                                    count_text(std::ssize(candidates), "candidate")));
-  if (sentences.empty())
-    sentences.emplace_back(baseline_of(study).target_runs.empty()
-                               ? "None helps: no setting saves 10 % of the step time."
-                               : "None helps: no setting saves 10 % of the time to the same result.");
-  if (noise_of(study) != Noise::seeds)
-    sentences.emplace_back(
-        "The script sets its own seed, so this holds only for that seed. To try others, pass {seed} as its "
-        "argument.");
-  return fmt::format("{}", fmt::join(sentences, " "));
-}
-
-std::string choice_method(const Study& study) {
-  if (baseline_of(study).target_runs.empty()) return "";
-  const std::string metric = metric_text(study.metric);
-  const std::string target =
-      study.target.empty() ? "the baseline's best " + metric + ", within the tolerance" : study.target;
-  return fmt::format(
-      "The speed-up is that of the time to the target, which is {}; a training that misses it counts with "
-      "its whole time. The gap is how much worse the {} is, at its best or at the end, whichever is more. "
-      "Both compare equal seeds, with 95 % confidence intervals. A setting is approved if its gap is within "
-      "the tolerance of {:.2g}, by a test that allows for all candidates and seeds.",
-      target, metric, tolerance_of(study));
 }
 
 }  // namespace lockstep::scaling

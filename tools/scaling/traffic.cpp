@@ -4,6 +4,8 @@
 #include <fstream>
 #include <numeric>
 
+#include "core/system/input_file.h"
+
 namespace lockstep::scaling {
 
 namespace {
@@ -17,7 +19,7 @@ struct RankTraffic {
 
 /// Reads the steps from `first` up to `end`.
 RankTraffic read_rank_traffic(const std::string& directory, int rank, std::int64_t first, std::int64_t end) {
-  std::ifstream file(directory + "/traffic-" + std::to_string(rank));
+  std::ifstream file = open_if_regular(directory + "/traffic-" + std::to_string(rank));
   RankTraffic traffic;
   double bytes = 0, link_ns = 0;
   for (std::int64_t step = 0; step < end && file >> bytes >> link_ns; ++step) {

@@ -1,0 +1,163 @@
+// The table and the conclusion of a choice.
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include <algorithm>
+#include <cmath>
+
+#include "launch/shell_text.h"
+#include "tools/scaling/candidates.h"
+#include "tools/scaling/choice.h"
+#include "tools/scaling/run_times.h"
+#include "tools/scaling/script_study.h"
+#include "tools/scaling/tables.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+std::string gap_text(const Study& study, const Estimate& gap) {
+  if (std::isnan(gap.value)) return "-";
+  const int decimals = static_cast<int>(std::clamp(std::ceil(1 - std::log10(tolerance_of(study))), 0.0, 9.0));
+  const auto text = [&](double value) { return fmt::format("{:+.{}f}", value, decimals); };
+  return text(gap.value) +
+         (std::isnan(gap.low) ? "" : fmt::format(" ({} to {})", text(gap.low), text(gap.high)));
+}
+
+std::string set_options(const Study& study, const Point& point) {
+  std::string options, arguments;
+  for (const std::string& setting : point.settings)
+    if (study.script && is_argument(study.script->command, setting))
+      arguments += (arguments.empty() ? "" : ", ") + setting;
+    else
+      options += (options.empty() ? "--set " : " --set ") + launch::shell_quote(setting);
+  if (arguments.empty()) return options;
+  return options + (options.empty() ? "" : " and ") + "the script's arguments for " + arguments;
+}
+
+std::string standing_text(const Candidate& candidate) {
+  const std::string& failure = candidate.point->failure;
+  switch (candidate.standing) {
+    case Standing::failed:
+      return "dropped: " + failure.substr(0, failure.find('\n'));
+    case Standing::no_faster:
+      if (has_idle_compressor(*candidate.point)) return "dropped: the compressor is not applied";
+      return "dropped: saves under 10 % of a step";
+    case Standing::diverged:
+      return "rejected: diverged";
+    case Standing::ended_early:
+      return "rejected: far behind, and ended early";
+    case Standing::worse:
+      return "rejected: the gap is too large";
+    case Standing::missed:
+      return "rejected: missed the target";
+    case Standing::not_sooner:
+      return "rejected: saves under 10 % of the time";
+    case Standing::approved:
+      return "approved";
+    case Standing::undecided:
+      break;
+  }
+  return "undecided";
+}
+
+std::string result_text(const Study& study, const Candidate& candidate) {
+  return fmt::format("reaches the target {} times as fast, with a gap of {} in the {}",
+                     estimate_text(candidate.speedup), gap_text(study, candidate.gap),
+                     metric_text(study.metric));
+}
+
+/// Returns what may decide an open candidate.
+std::string advice_for(const Study& study, const Candidate& open) {
+  if (!(open.speedup.low > 1) && open.gap.high <= tolerance_of(study))
+    return "Its training times vary, so an idle machine or more --seeds may decide.";
+  if (noise_of(study) == Noise::arithmetic)
+    return "The script sets its own seed, and its results vary by nondeterministic arithmetic. More --seeds "
+           "repeat it, and may decide.";
+  return "Its gap is not certain to be within the tolerance. More --seeds may decide, or a larger one with "
+         "--choose=GAP.";
+}
+
+}  // namespace
+
+std::string choice_name(std::vector<std::string> settings) {
+  for (std::string& each : settings)
+    if (const std::size_t equals = each.find('=');
+        each.substr(0, equals).ends_with(".name") || each.starts_with("preset="))
+      each.erase(0, equals + 1);
+    else if (const std::size_t dot = each.rfind('.', equals); dot != std::string::npos)
+      each.erase(0, dot + 1);
+  return settings_text(settings);
+}
+
+Table choice_table(const Study& study) {
+  constexpr int kLinkColumn = 2;
+  const Point& baseline = baseline_of(study);
+  Table table{"Settings on " + size_text(baseline),
+              {"settings", "step ms", "link ms", "MB sent", "seeds", "speed-up", "gap", "result"},
+              {},
+              true};
+  const std::vector<Row> rows = rows_of(study);
+  const auto add = [&](const Point& point, const std::string& speedup, const std::string& gap,
+                       const std::string& result) {
+    const auto row = std::ranges::find(rows, &point, &Row::point);
+    const bool is_timed = row != rows.end();
+    table.rows.push_back({choice_name(point.settings), amount_text(is_timed ? row->step_ms.value : kUnknown),
+                          amount_text(is_timed ? row->link_ms : kUnknown),
+                          amount_text(is_timed ? row->wire_bytes / 1e6 : kUnknown),
+                          std::to_string(point.target_runs.size()), speedup, gap, result});
+  };
+  add(baseline, "-", "-", "baseline");
+  for (const Candidate& each : candidates_of(study))
+    add(*each.point, estimate_text(each.speedup), gap_text(study, each.gap), standing_text(each));
+  if (std::ranges::any_of(rows, [](const Row& row) { return std::isfinite(row.link_ms); })) return table;
+  table.headers.erase(table.headers.begin() + kLinkColumn);
+  for (std::vector<std::string>& cells : table.rows) cells.erase(cells.begin() + kLinkColumn);
+  return table;
+}
+
+std::string choice_text(const Study& study) {
+  if (const std::string problem = baseline_problem(study); !problem.empty())
+    return "Undecided: " + problem + ".";
+  const std::vector<Candidate> candidates = candidates_of(study);
+  const Candidate *best = soonest(candidates, Standing::approved),
+                  *open = soonest(candidates, Standing::undecided);
+  std::vector<std::string> sentences;
+  if (best != nullptr)
+    sentences.push_back(
+        fmt::format("Use {}. It {}.", set_options(study, *best->point), result_text(study, *best)));
+  if (open != nullptr && open->pairs == 0) {
+    sentences.emplace_back("Undecided: the study has not trained all settings yet.");
+  } else if (open != nullptr && may_win(*open, best)) {
+    sentences.push_back(fmt::format("Undecided: {} {}. {}", settings_text(open->point->settings),
+                                    result_text(study, *open), advice_for(study, *open)));
+  }
+  if (const auto failed = std::ranges::count(candidates, Standing::failed, &Candidate::standing); failed > 0)
+    sentences.push_back(fmt::format("{}{} of the {} could not be compared, after a failure.",
+                                    sentences.empty() ? "Undecided: " : "", failed,
+                                    count_text(std::ssize(candidates), "candidate")));
+  if (sentences.empty())
+    sentences.emplace_back(baseline_of(study).target_runs.empty()
+                               ? "None helps: no setting saves 10 % of the step time."
+                               : "None helps: no setting saves 10 % of the time to the same result.");
+  if (noise_of(study) != Noise::seeds)
+    sentences.emplace_back(
+        "The script sets its own seed, so this holds only for that seed. To try others, pass {seed} as its "
+        "argument.");
+  return fmt::format("{}", fmt::join(sentences, " "));
+}
+
+std::string choice_method(const Study& study) {
+  if (baseline_of(study).target_runs.empty()) return "";
+  const std::string metric = metric_text(study.metric);
+  const std::string target =
+      study.target.empty() ? "the baseline's best " + metric + ", within the tolerance" : study.target;
+  return fmt::format(
+      "The speed-up is that of the time to the target, which is {}; a training that misses it counts with "
+      "its whole time. The gap is how much worse the {} is, at its best or at the end, whichever is more. "
+      "Both compare equal seeds, with 95 % confidence intervals. A setting is approved if its gap is within "
+      "the tolerance of {:.2g}, by a test that allows for all candidates and seeds.",
+      target, metric, tolerance_of(study));
+}
+
+}  // namespace lockstep::scaling
