@@ -55,7 +55,7 @@ def update(model, optimizers, gradients):
     return parameters_to_vector(model.parameters()).detach() - before
 
 
-def simulate(project, optimizer, ranks, delay=1, source="own gradient", kept=0.85):
+def simulate(project, optimizer, ranks, delay=1, source="own gradient"):
     """Returns the model with the true weights."""
     plain = Plain(project)
     model, plain.model = plain.model, copy.deepcopy(plain.model)
@@ -74,11 +74,7 @@ def simulate(project, optimizer, ranks, delay=1, source="own gradient", kept=0.8
         last = update(model, optimizers, in_flight.pop(0)) if is_due else 0
         for rank in range(ranks if step >= WARM_UP else 0):
             if source == "own gradient":
-                error = kept * (estimates[rank][-1] - last) if is_due and delay == 1 else 0
-                trial, its_optimizers = copy.deepcopy((model, optimizers))
-                start = parameters_to_vector(trial.parameters()).detach() + error
-                vector_to_parameters(start, trial.parameters())
-                estimates[rank].append(error + update(trial, its_optimizers, own[rank]))
+                estimates[rank].append(update(*copy.deepcopy((model, optimizers)), own[rank]))
             elif source == "last update":
                 estimates[rank].append(last)
     return model
@@ -99,9 +95,9 @@ def test_weights_equal_those_of_the_simulation(project, optimizer, ranks):
     )
     weights = project.weights()
     assert_weights(weights, simulate(project, optimizer, ranks), 1e-5)
-    for other in {"source": "last update"}, {"source": "nothing"}, {"kept": 0}:
+    for source in "last update", "nothing":
         with pytest.raises(AssertionError):
-            assert_weights(weights, simulate(project, optimizer, ranks, **other), 1e-5)
+            assert_weights(weights, simulate(project, optimizer, ranks, source=source), 1e-5)
 
 
 def test_bounded_staleness_adds_an_estimate_for_each_update_in_flight(project):

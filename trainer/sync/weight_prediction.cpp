@@ -11,11 +11,6 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// The share of its last error that a prediction keeps. The errors of the ranks have a mean of about zero,
-/// and follow e' = (kKeptError - s) e, where s is the curvature times the update per unit of gradient. So
-/// they decay for s < 1 + kKeptError. A value nearer to 1 would accumulate noise in flat directions.
-constexpr float kKeptError = 0.85f;
-
 std::string obstacle_to_own_gradient(const SyncContext& site) {
   if (site.model.has_opaque_state()) return "the model's own optimizer cannot try an update";
   if (site.model.sharded()) return "a rank holds only a shard of the optimizer";
@@ -80,13 +75,7 @@ void WeightPrediction::add_own_update(const comm::StepNumbers& numbers) {
              .idle_steps = site_.model.idle_steps()},
             nullptr);
   own_.decide(step.replica.store().gradients());
-  if (is_valid_ && delay_ == 1) {  // in this order, a weight without an error keeps its bits
-    vector::axpy(-1, true_weights(), weights_.span, step.compute);
-    vector::scale(kKeptError, weights_.span, step.compute);
-    vector::add(true_weights(), weights_.span, step.compute);
-  } else {
-    vector::cast(true_weights(), weights_.span, step.compute);
-  }
+  vector::cast(true_weights(), weights_.span, step.compute);
   site_.model.preview(weights_.span, own_.scalars(), own_.usage());
 }
 

@@ -1,8 +1,7 @@
 // Weight prediction for delayed gradients. With x the true weights, a step computes its gradient at x plus
 // one *estimate* for each update in flight. The estimate is the update that the optimizer would make from
 // this rank's own gradient of that step, as in Chen et al., "SAPipe", NeurIPS 2022. Where that is impossible,
-// it is the true update that the step has applied. With a delay of 1, a prediction from the own gradient also
-// keeps most of the previous one's error, which makes it stable at higher learning rates.
+// it is the true update that the step has applied.
 //
 // The predicted weights have an array of their own, which only training passes read.
 #pragma once
