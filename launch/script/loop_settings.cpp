@@ -138,7 +138,7 @@ nlohmann::json compression_plan(const Config& config) {
     on_device[name]["rotate"] = settings(name).boolean("rotate");
     if (settings(name).text("rounding") != "nearest") on_device.erase(name);
   }
-  on_device["own"] = {{"class", settings("own").text("class")},
+  on_device["own"] = {{"class", names.contains("own") ? settings("own").text("class") : ""},
                       {"feedback", settings("own").boolean("feedback")}};
   const Options powersgd = settings("powersgd");
   on_device["powersgd"]["rank"] = powersgd.integer("rank");
