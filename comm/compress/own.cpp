@@ -27,7 +27,7 @@ class Own final : public Compressor {
   Own(const Options& options, const CompressorContext& context)
       : Compressor(context, options.boolean("feedback")), class_(options.text("class")) {}
   ~Own() override {
-    if (is_open_) compressor_server.load()(json{{"do", "close"}, {"id", id()}}.dump().c_str());
+    if (!close_request_.empty()) compressor_server.load()(close_request_.c_str());
   }
 
   /// The bytes are unknown in advance.
@@ -41,7 +41,7 @@ class Own final : public Compressor {
       throw Error(Fault::config, "the compressor '" + class_ + "' needs Python",
                   "use it with a script, a model file or DistributedOptimizer");
     request.update({{"do", action}, {"id", id()}, {"class", class_}});
-    is_open_ = true;
+    close_request_ = json{{"do", "close"}, {"id", id()}}.dump();
     json reply = json::parse(compressor_server.load()(request.dump().c_str()));
     if (reply.contains("error")) throw Error(Fault::config, reply["error"], reply["hint"]);
     return reply;
@@ -117,7 +117,7 @@ class Own final : public Compressor {
 
   std::string class_;
   FlatArray sizes_, received_;
-  mutable bool is_open_ = false;  ///< the server has a state for id()
+  mutable std::string close_request_;  ///< empty until the server has a state for id()
 };
 
 std::unique_ptr<Compressor> make_own(const Options& options, const CompressorContext& context) {
