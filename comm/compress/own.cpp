@@ -6,6 +6,7 @@
 #include <numeric>
 
 #include "comm/compress/rules.h"
+#include "core/vector/vector.h"
 
 namespace lockstep::comm {
 namespace {
@@ -47,8 +48,10 @@ class Own final : public Compressor {
     return reply;
   }
 
-  /// The class gets this rank's mean gradient, without the learning rate.
+  /// This rank's mean gradient. With error feedback it is weighted by the learning rate, which average()
+  /// takes out for the class.
   Units units(const StepNumbers& numbers) const override {
+    if (feedback()) return Compressor::units(numbers);
     return {numbers.scale * static_cast<float>(context().ranks), 1 / numbers.scale};
   }
 
@@ -57,6 +60,8 @@ class Own final : public Compressor {
     for (const Piece& piece : group().pieces)
       tensors.push_back({piece.slot->name, piece.first, piece.slot->shape.extents()});
     const int gpu = context().device.kind == DeviceKind::cpu ? -1 : context().device.index;
+    const float rate = feedback() ? turn.numbers.rate : 1;
+    vector::scale(1 / rate, turn.values, turn.stream);
     turn.stream.synchronize();
     const json payload = ask("encode", {{"tensors", tensors},
                                         {"values", address_of(turn.values)},
@@ -70,6 +75,7 @@ class Own final : public Compressor {
                    {"sizes", sizes},
                    {"rank", context().rank},
                    {"mean", address_of(turn.mean)}});
+    for (const FlatSpan each : {turn.values, turn.mean}) vector::scale(rate, each, turn.stream);
   }
 
   /// Blocks until `received_` has the payloads of the other ranks in order. Returns the sizes of all.
