@@ -9,7 +9,6 @@ from __future__ import annotations
 import collections
 import json
 import os
-import re
 import sys
 import time
 from pathlib import Path
@@ -24,7 +23,6 @@ from ..._base.user_code import is_below
 from . import record
 from .project import Project
 
-COMPRESSOR_FILE = re.compile(r"([^=,\s'\"]+\.py):\w")
 NEW_CODE = "add --reload-recipe to take the current code"
 CURRENT = "each start uses the current version"
 
@@ -95,6 +93,13 @@ def _notes(project: Project) -> list[str]:
     return notes
 
 
+def _compressor_files(settings: list[list[str]]) -> list[str]:
+    """Returns the FILE.py of each KEY=FILE.py:Class, also among the values of a sweep."""
+    values = (word.rpartition("=")[2] for words in settings for word in words)
+    names = (name for value in values for name in (value, *value.split(",")))
+    return [name.strip("'\"").rpartition(":")[0] for name in names if ".py:" in name]
+
+
 def _freeze(request: dict[str, Any]) -> dict[str, Any]:
     """Collects the project's current files, and returns the reply with the code and the
     warnings."""
@@ -105,8 +110,7 @@ def _freeze(request: dict[str, Any]) -> dict[str, Any]:
     if project.main and not os.path.isfile(project.main):
         # The checks before the submission report a missing script.
         return {}
-    settings = " ".join(map(" ".join, request["settings"]))
-    project.collect(request["arguments"] + COMPRESSOR_FILE.findall(settings))
+    project.collect(request["arguments"] + _compressor_files(request["settings"]))
     environment = "" if request["in_container"] else sys.prefix
     facts: dict[str, Any] = dict(
         project.history(), environment=environment, packages=packages, submitted_s=time.time()
