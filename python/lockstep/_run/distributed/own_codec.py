@@ -68,7 +68,7 @@ class OwnCodec(Codec):
         return list(received.to(self.empty.device).split(sizes))
 
     def _average(self, values: Padded) -> torch.Tensor:
-        self.pending = values.flat().to(torch.float32, copy=True)
+        self.pending = values.flat().float()
         for residual in self.state:
             self.pending += residual
         self.steps += 1
