@@ -98,7 +98,7 @@ def test_edits_in_the_queue_and_between_starts_change_nothing(job):
 
 
 def test_own_compressor_is_frozen_even_outside_the_project(job, tmp_path_factory):
-    file = tmp_path_factory.mktemp("elsewhere") / "my own.py"
+    file = tmp_path_factory.mktemp("elsewhere") / "my k=1.py"
     file.write_text("print('imported old')\nclass Mine: compress = decompress = print")
     job.write({"train.py": SCRIPT})
     job.submit("--set", f"compress.name={file}:Mine", "--", "train.py")

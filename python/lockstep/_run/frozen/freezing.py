@@ -95,7 +95,9 @@ def _notes(project: Project) -> list[str]:
 
 def _compressor_files(settings: list[list[str]]) -> list[str]:
     """Returns the FILE.py of each KEY=FILE.py:Class, also among the values of a sweep."""
-    values = (word.rpartition("=")[2] for words in settings for word in words)
+    words = (word for each in settings for word in each)
+    # An option may precede the key, and a path may contain "=". Only files that exist are kept.
+    values = (word[at + 1 :] for word in words for at, sign in enumerate(word) if sign == "=")
     names = (name for value in values for name in (value, *value.split(",")))
     return [name.strip("'\"").rpartition(":")[0] for name in names if ".py:" in name]
 
