@@ -32,7 +32,7 @@ cxxopts::Options check_usage() {
       "Trainer.\n"
       "With a script after `--`, tests whether it saves on a stop signal and resumes exactly.\n"
       "Your Python code changes neither your files nor your jobs.\n"
-      "See docs/guides/checking-model-files.md and docs/guides/checking-scripts.md.\n"
+      "See docs/guides/pytorch.md and docs/guides/resuming-scripts.md.\n"
       "Exit code: 0 if nothing is found, 1 for a warning or a wrong result, otherwise that of the first "
       "error.\n");
   options.positional_help("MODEL.py | CONFIG.yaml | -- SCRIPT.py [ARGUMENT...]").show_positional_help();

@@ -1,5 +1,5 @@
 # Finds cyclones and atmospheric rivers in generated weather fields with a box detector, trained by asynchronous groups as in "Deep
-# Learning at 15PF" (Kurth et al., 2017). A quarter of the frames have no labels and contribute only reconstruction. See docs/guides/scientific-data.md.
+# Learning at 15PF" (Kurth et al., 2017). A quarter of the frames have no labels and contribute only reconstruction. See docs/guides/importing-data.md.
 #   build/release/lockstep train configs/climate_boxes.yaml -n 4
 model: {name: detector, detector: {channels: [16, 32, 48]}}
 loss: {name: detection, detection: {reconstruction: 1}}

@@ -1,6 +1,6 @@
 # The published detector of Racah et al. (2017), with 66.5 M parameters, on the ExtremeWeather files as they are: images
 # [1460, 16, 768, 1152] and boxes [1460, 15, 5]. It has their loss and optimizer. It has not been trained on that data, and the
-# batch size and length are starting points. See docs/guides/scientific-data.md.
+# batch size and length are starting points. See docs/guides/importing-data.md.
 #   build/release/lockstep train configs/extreme_weather.yaml -n 4
 model: {name: detector, detector: {preset: racah}}
 loss: {name: detection, detection: {form: racah, reconstruction: 10}}

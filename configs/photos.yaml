@@ -1,4 +1,4 @@
-# A small ResNet for your own images (docs/guides/weights.md). Works best when fine-tuned from pretrained weights.
+# A small ResNet for your own images (docs/guides/built-in-models.md). Works best when fine-tuned from pretrained weights.
 #   lockstep data import images --input photos/ --size 32 --output photos.h5        # one subdirectory per class
 #   lockstep train configs/photos.yaml --set init.weights=runs/base
 # Expected with 1,080 Fashion-MNIST images in ten classes: 85 % accuracy on 2,000 held-out images when pretrained on CIFAR-10, 79 % from scratch; a minute on one core.

@@ -16,7 +16,7 @@ void check_boxes(const Model& model, const Task& task) {
   throw Error(
       Fault::config,
       fmt::format("the model predicts boxes, but the dataset has targets of shape {}", task.target.text()),
-      "use a dataset with boxes (see docs/guides/scientific-data.md), or another model");
+      "use a dataset with boxes (see docs/guides/importing-data.md), or another model");
 }
 
 void add_losses(const Model& model, const Task& task, OpSpec loss, const AuxiliaryLosses& auxiliary,

@@ -237,7 +237,7 @@ def test_the_search_finds_a_fault_that_is_put_back(project, fault):
 
 
 def test_the_guides_plain_loop_equals_the_definition(monkeypatch):
-    guide = (ROOT / "docs/guides/recipe.md").read_text()
+    guide = (ROOT / "docs/guides/pytorch.md").read_text()
     files = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", guide, re.DOTALL))
     net, shown = ModuleType("net"), {}
     exec(files["net.py"], vars(net))

@@ -2,7 +2,7 @@
 batches.
 
 On any number of ranks, with gradient accumulation and across resumes, a run must agree with it to
-rounding. docs/guides/recipe.md shows its core, and tests/torch/test_departures.py searches for
+rounding. docs/guides/pytorch.md shows its core, and tests/torch/test_departures.py searches for
 departures from it.
 """
 
