@@ -12,6 +12,22 @@ theme:
   features: [content.code.copy, navigation.footer, navigation.sections, search.highlight]
 extra_css: [theme.css]
 
+extra:
+  # The hook writes a page at the old address of each merged page, which leads to its new place.
+  redirects:
+    guides/checking-model-files.md: guides/pytorch.md#checking-a-model-file
+    guides/checking-scripts.md: guides/resuming-scripts.md#checking-the-resume
+    guides/choosing.md: guides/less-traffic.md#choosing-a-setting
+    guides/experiments.md: guides/scripts.md#frozen-code
+    guides/fast-starts.md: guides/performance.md#start-up-time
+    guides/nan.md: guides/troubleshooting.md#nan-and-inf
+    guides/own-compressor.md: guides/communication.md#your-own-compressor
+    guides/recipe.md: guides/pytorch.md#keeping-your-recipe
+    guides/resources.md: guides/troubleshooting.md#out-of-memory-or-disk-space
+    guides/scientific-data.md: guides/importing-data.md#scientific-fields
+    guides/tutorial-built-in.md: guides/built-in-models.md
+    guides/weights.md: guides/built-in-models.md#fine-tuning
+
 plugins:
   - search:
       separator: '[\s\-.,:=/()\[\]"`]+' # so that "deadline_s" finds run.deadline_s
@@ -33,35 +49,23 @@ nav:
       - guides/tutorial-script.md
       - guides/scripts.md
       - guides/resuming-scripts.md
-      - guides/checking-scripts.md
       - guides/less-traffic.md
       - guides/own-loop.md
-  - Train a net.py:
+  - Train a model:
       - guides/tutorial-net.md
       - guides/pytorch.md
-      - guides/recipe.md
-      - guides/checking-model-files.md
-  - Train a built-in model:
-      - guides/tutorial-built-in.md
-      - guides/training.md
+      - guides/built-in-models.md
       - guides/importing-data.md
-      - guides/scientific-data.md
-      - guides/weights.md
+      - guides/training.md
   - Installation and clusters:
       - guides/install.md
       - guides/clusters.md
-      - guides/experiments.md
       - guides/containers.md
       - guides/failures.md
-      - guides/resources.md
-      - guides/nan.md
       - guides/troubleshooting.md
   - Performance:
       - guides/performance.md
-      - guides/fast-starts.md
       - guides/scaling.md
-      - guides/choosing.md
-      - guides/own-compressor.md
       - guides/communication.md
   - Reference:
       - reference/glossary.md

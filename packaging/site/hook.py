@@ -2,6 +2,7 @@
 
 The files and directories outside docs/ that a page links to become pages under source/, so the site
 needs no public repository. Headings get GitHub's anchors, and lists may be nested with two spaces.
+The addresses of merged pages redirect to their new places.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 
 from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.exceptions import PluginError
 from mkdocs.structure.files import File, Files, InclusionLevel
 
 DOCS = "docs/"
@@ -29,6 +31,15 @@ LANGUAGES = {
     ".yml": "yaml",
 }
 UNSEARCHED = "---\nsearch:\n  exclude: true\n---\n"
+REDIRECT = """<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<title>Moved</title>
+<meta name="robots" content="noindex">
+<meta http-equiv="refresh" content="0; url={link}">
+<p>This page has <a href="{link}">moved</a>.</p>
+</html>
+"""
 
 # Code blocks and code spans match first, so that their contents stay unchanged.
 MARKUP = re.compile(
@@ -155,3 +166,20 @@ def on_page_markdown(markdown: str, config: MkDocsConfig, **_: object) -> str:
     """Gives each page its own set of anchors. MkDocs calls it before it renders the page."""
     config.mdx_configs["toc"]["slugify"] = github_anchors()
     return markdown
+
+
+def on_post_build(config: MkDocsConfig) -> None:
+    """Writes a redirect for each entry of `extra.redirects`. Raises PluginError if one would
+    replace a page, or if its target does not exist."""
+    site = Path(config.site_dir)
+    for old, new in config.extra["redirects"].items():
+        source = old.replace(".md", ".html")
+        target, separator, anchor = new.replace(".md", ".html").partition("#")
+        if (Path(config.docs_dir) / old).exists():
+            raise PluginError(f"{old} is redirected, but still exists")
+        if not (site / target).exists():
+            raise PluginError(f"{old} is redirected to {new}, which does not exist")
+        if anchor and f'id="{anchor}"' not in (site / target).read_text(encoding="utf-8"):
+            raise PluginError(f"{old} is redirected to {new}, which has no such heading")
+        link = posixpath.relpath(target, posixpath.dirname(source) or ".") + separator + anchor
+        (site / source).write_text(REDIRECT.format(link=link), encoding="utf-8")
