@@ -1,6 +1,6 @@
 // Gradient accumulation in a fixed order: a balanced binary tree over the microbatch index (ceil(n/2) leaves
 // on the left, floor(n/2) on the right). With a power-of-two number of ranks and equal microbatch counts, a
-// halving-doubling all-reduce then completes one fixed tree over the global index (see docs/architecture.md).
+// halving-doubling all-reduce then completes one fixed tree over the global index (see trainer/README.md).
 // A microbatches need at most ceil(log2 A) + 1 arrays, including the gradient array.
 //
 // The backward pass of microbatch j overwrites target(j), which for the last one is the gradient array.

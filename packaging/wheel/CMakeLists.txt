@@ -1,4 +1,4 @@
-# The binaries of the wheel, which serves both MPI ABIs (docs/architecture.md#the-binary-wheel).
+# The binaries of the wheel, which serves both MPI ABIs (packaging/wheel/README.md).
 #
 #   bin/lockstep                           the starter
 #   lib/lockstep/liblockstep_loader.so     chooses an MPI library, and loads it and the liblockstep for its ABI

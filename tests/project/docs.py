@@ -22,7 +22,9 @@ INDEX = "docs/README.md"
 GUIDES = "docs/guides/"
 # A guide is read from top to bottom. The other pages are for look-up and have no size limit.
 MAX_GUIDE_BYTES = 12_000
-SOURCE_GUIDES = ("docs/architecture.md", "CONTRIBUTING.md")
+SOURCE_GUIDES = ("docs/architecture.md", "CONTRIBUTING.md") + tuple(
+    f"{directory}/README.md" for directory in ("bench", "comm", "launch", "python", "trainer")
+)
 OUTPUT_DIRECTORIES = ("build", "runs")
 # These tests name pages that exist only in their temporary trees.
 FIXTURES = ("tests/project/docs.py", "tests/project/ci_")
@@ -139,7 +141,7 @@ def check_mentions(tree: Tree) -> Iterator[str]:
 def check_source_paths(tree: Tree) -> Iterator[str]:
     """Paths in backticks, which start at the root. x.cpp stands for a new file in its directory."""
     for name in SOURCE_GUIDES:
-        for span in CODE_SPAN.finditer(tree.prose[name]):
+        for span in CODE_SPAN.finditer(tree.prose.get(name, "")):
             for match in filter(None, map(SOURCE_PATH.fullmatch, span[1].split())):
                 path, top = match[1], match[1].partition("/")[0]
                 if top not in OUTPUT_DIRECTORIES and (

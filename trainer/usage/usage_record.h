@@ -1,4 +1,4 @@
-// What a run has used of its nodes, in its directory .usage (docs/reference/run-files.md).
+// What a run has used of its nodes, in its directory .usage (trainer/files/README.md).
 //
 // Each node replaces its own file, so that its last sample survives a kill of any process. The next launch
 // merges these files into a line of launches.jsonl.
