@@ -2,7 +2,7 @@
 """Measures the start of `lockstep train` on many small HDF5 files, beside h5py reading their
 shapes.
 
-It prints the table of "Many files" in docs/benchmarks/training.md. inotify counts how often a job
+It prints the figures of "Many files" in docs/benchmarks/training.md. inotify counts how often a job
 of one step opens each file, which includes the reads of its first batches.
 """
 

@@ -2,7 +2,7 @@
 """Compares step times on the simulated link (debug.link) with those on emulated hosts.
 
 The hosts of tests/cluster/slow_link.sh use TCP through the kernel's rate limiter, and need root.
-Prints the table of docs/benchmarks/simulation.md.
+Prints the figures behind docs/benchmarks/simulation.md.
 """
 
 import argparse

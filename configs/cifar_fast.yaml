@@ -3,8 +3,8 @@
 #   curl https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz | tar xz
 #   build/release/lockstep data import cifar --train "cifar-10-batches-bin/data_batch_*.bin" --test cifar-10-batches-bin/test_batch.bin --output build/data/cifar10.h5
 #   build/release/lockstep train configs/cifar_fast.yaml -n 2
-# Expected with 20,000 training images: about 91 % accuracy on 4,000 held-out images, in 7 minutes on two cores (AMD EPYC with AVX2)
-# or a second on an H200 (docs/benchmarks/gpus.md). Published with all 50,000 images: 94 % test accuracy.
+# Expected with 20,000 training images: about 91 % accuracy on 4,000 held-out images, in 7 minutes on two cores (AMD EPYC with AVX2).
+# Published with all 50,000 images: 94 % test accuracy.
 # On a GPU: --set device=cuda --set train.precision=bf16
 # To stop at a target accuracy and report the time taken: --set train.until.accuracy=0.9 --set eval.every_steps=25
 model:

@@ -2,7 +2,7 @@
 #   git clone --depth 1 https://github.com/zalandoresearch/fashion-mnist
 #   build/release/lockstep data import idx --input fashion-mnist/data/fashion --output build/data/fashion.h5
 #   build/release/lockstep train configs/fashion_cnn.yaml -n 2
-# Expected: 92.6 to 93.0 % test accuracy; 2 minutes on two cores. GPU times: docs/benchmarks/gpus.md.
+# Expected: 92.6 to 93.0 % test accuracy; 2 minutes on two cores.
 model: cnn
 data: {files: [build/data/fashion.h5], flip: true}
 batch: {global: 128}

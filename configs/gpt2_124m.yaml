@@ -2,7 +2,7 @@
 #   git clone https://github.com/karpathy/nanoGPT && python3 nanoGPT/data/openwebtext/prepare.py
 #   build/release/lockstep data import tokens --train nanoGPT/data/openwebtext/train.bin --validation nanoGPT/data/openwebtext/val.bin --output build/data/tokens.h5
 #   build/release/lockstep train configs/gpt2_124m.yaml -n 2
-# 124,439,808 parameters: needs GPUs or a large cluster. --dry-run prints the cost; docs/benchmarks/gpus.md has the throughput on H200s.
+# 124,439,808 parameters: needs GPUs or a large cluster. --dry-run prints the cost.
 # bf16 mixed precision needs a GPU or a CPU with AVX512-BF16; otherwise add --set train.precision=f32.
 model: {name: gpt2, gpt2: {size: 124M, dropout: 0}}
 data: {files: [build/data/tokens.h5], context: 1024}

@@ -2,7 +2,7 @@
 # DIR contains train/ and val/ of ILSVRC2012 (https://image-net.org, registration required), each with one subdirectory per class.
 #   build/release/lockstep data import images --input DIR --size 256 --output build/data/imagenet.h5
 #   build/release/lockstep train configs/imagenet_resnet50.yaml -n 2
-# 25,557,032 parameters: needs GPUs or a large cluster. --dry-run prints the cost; docs/benchmarks/gpus.md has the throughput on H200s.
+# 25,557,032 parameters: needs GPUs or a large cluster. --dry-run prints the cost.
 model: {name: resnet, resnet: {depth: 50, zero_last_gamma: true}}
 loss: {name: softmax_cross_entropy, softmax_cross_entropy: {label_smoothing: 0.1}}
 data: {files: ["build/data/imagenet*.h5"], size: 224, crop: resized, flip: true, threads: 4}

@@ -2,7 +2,7 @@
 """Prints the peak memory and control messages of the worst rank, and the files written, for each
 phase of a job.
 
-See docs/benchmarks/large-jobs.md. Build the tests first; under Open MPI, source
+See bench/README.md. Build the tests first; under Open MPI, source
 cmake/mpi_environment.sh.
 """
 
