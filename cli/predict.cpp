@@ -7,6 +7,7 @@
 #include "core/error.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/output_file.h"
+#include "data/loader/read_summary.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/inference/prediction_run.h"
@@ -88,6 +89,12 @@ std::int64_t answer(const Context& context, const cxxopts::ParseResult& words,
                                                     .decimal = word("decimal")});
   for (const std::string& note : asked->notes()) tell_note(note);
   samples.ask(asked);
+  const std::string origin =
+      fmt::format("{} samples of '{}'{}", asked->size(), files.front(), files.size() > 1 ? ", ..." : "");
+  const data::ReadSummary read = data::summarise_inputs(samples, model.config.section("data"),
+                                                        {.origins = {{samples.input().name, origin}}});
+  for (const std::string& line : read.lines) std::fprintf(stderr, "%s\n", line.c_str());
+  for (const std::string& warning : read.warnings) std::fprintf(stderr, "warning  %s\n", warning.c_str());
   trainer::predict(model.config, model.weights, samples, options);
   return samples.size();
 }

@@ -40,7 +40,9 @@ lockstep_library(
           hdf5/hdf5_walk.cpp
           hdf5/numpy_hdf5.cpp
           hdf5/output_file.cpp
-          hdf5/output_lock.cpp
+          hdf5/origins.cpp
+          io/partial_file.cpp
+          import/accounting.cpp
           hdf5/self_contained.cpp
           hdf5/writer.cpp
           image/image_archives.cpp
@@ -80,7 +82,7 @@ lockstep_library(
           schema/boxes/labelled_share.cpp
           schema/converted_rows.cpp
           schema/files/file_survey.cpp
-          schema/files/import_hint.cpp
+          schema/files/contents_hint.cpp
           schema/files/several_parts.cpp
           schema/open_samples.cpp
           schema/open_target.cpp

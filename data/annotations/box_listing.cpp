@@ -72,7 +72,8 @@ class BoxLister {
   /// Classes are in the order of --class-names, or else of their ids.
   void name_classes() {
     std::vector<std::string> given = settings_.texts("class_names");
-    for (const std::string& text : identify_classes(found_, given)) note(text);
+    for (const std::string& text : identify_classes(found_, given, settings_.boolean("keep_case")))
+      note(text);
     std::vector<Category> all;
     for (const Annotations& set : found_.sets)
       all.insert(all.end(), set.categories.begin(), set.categories.end());

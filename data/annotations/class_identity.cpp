@@ -15,9 +15,6 @@
 namespace lockstep::data {
 namespace {
 
-/// In shorter names, case has a meaning: letters, chess pieces, chemical symbols.
-constexpr std::size_t kShortestCaselessName = 3;
-
 std::string without_punctuation(std::string name) {
   // Signs and decimal points tell classes apart: "A+" and "A-", "1.5" and "15".
   const bool has_digit = std::ranges::any_of(name, [](unsigned char c) { return std::isdigit(c) != 0; });
@@ -29,11 +26,11 @@ class ClassIdentity {
  public:
   ClassIdentity(FoundAnnotations& found, std::vector<std::string>& given) : found_(found), given_(given) {}
 
-  std::vector<std::string> identify() {
+  std::vector<std::string> identify(bool keeps_case) {
     if (found_.format == kCocoFormat) share_names_between_files();
     apply_given_names();
     merge_invisible_differences();
-    if (found_.format != kYoloFormat) merge_letter_cases();
+    if (found_.format != kYoloFormat && !keeps_case) merge_letter_cases();
     if (found_.format == kCocoFormat) separate_namesakes();
     note_similar_names();
     return std::move(notes_);
@@ -96,7 +93,7 @@ class ClassIdentity {
     for (const std::set<std::string>& names : lists) {
       std::set<std::string> seen;
       for (const std::string& name : names)
-        if (!seen.insert(to_lower_ascii(name)).second) sensitive.insert(to_lower_ascii(name));
+        if (!seen.insert(caseless_form(name)).second) sensitive.insert(caseless_form(name));
     }
     return sensitive;
   }
@@ -105,14 +102,14 @@ class ClassIdentity {
   void merge_letter_cases() {
     std::map<std::string, std::map<std::string, std::int64_t>> spellings;  // with their boxes, by lower case
     each_category([&](const Category& each, std::int64_t boxes) {
-      spellings[to_lower_ascii(each.name)][each.name] += boxes;
+      spellings[caseless_form(each.name)][each.name] += boxes;
     });
-    for (const std::string& name : given_) spellings[to_lower_ascii(name)][name] += kMostAnnotations;
+    for (const std::string& name : given_) spellings[caseless_form(name)][name] += kMostAnnotations;
     const std::set<std::string> sensitive = case_sensitive_names();
     std::set<std::string> merged;
     each_category([&](Category& category, std::int64_t /*boxes*/) {
-      const std::string lower = to_lower_ascii(category.name);
-      if (lower.size() < kShortestCaselessName || sensitive.contains(lower)) return;
+      const std::string lower = caseless_form(category.name);
+      if (sensitive.contains(lower)) return;
       const auto rank = [](const auto& each) { return std::pair(each.second, each.first); };
       const std::string& best = std::ranges::max_element(spellings[lower], {}, rank)->first;
       if (best != category.name)
@@ -170,8 +167,9 @@ class ClassIdentity {
 
 }  // namespace
 
-std::vector<std::string> identify_classes(FoundAnnotations& found, std::vector<std::string>& given) {
-  return ClassIdentity(found, given).identify();
+std::vector<std::string> identify_classes(FoundAnnotations& found, std::vector<std::string>& given,
+                                          bool keeps_case) {
+  return ClassIdentity(found, given).identify(keeps_case);
 }
 
 }  // namespace lockstep::data

@@ -12,6 +12,6 @@ namespace lockstep::data {
 /// Names every category, so that two have the same name only if they are one class. YOLO's categories stay
 /// distinct even then. `given` is --class-names, and gets the same spellings. Returns notes for the user.
 [[nodiscard]] std::vector<std::string> identify_classes(FoundAnnotations& found,
-                                                        std::vector<std::string>& given);
+                                                        std::vector<std::string>& given, bool keeps_case);
 
 }  // namespace lockstep::data

@@ -20,7 +20,9 @@ constexpr const char* kKnownBoxFormats =
 
 ImageListing list_classes(const Options& settings) {
   return list_images(settings.text("input"), settings.text("labels"),
-                     {.file = settings.text("file_column"), .labels = settings.texts("label_column")});
+                     {.file = settings.text("file_column"),
+                      .labels = settings.texts("label_column"),
+                      .keeps_case = settings.boolean("keep_case")});
 }
 
 /// Nothing unless the images also form a classification set with several classes.

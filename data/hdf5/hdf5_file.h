@@ -156,6 +156,8 @@ class Hdf5File {
   [[nodiscard]] const std::string& path() const noexcept;
   [[nodiscard]] bool has_group(const std::string& name) const;
   [[nodiscard]] bool has_dataset(const std::string& name) const;
+  /// Equal for all names and links that lead to one object, also from other files.
+  [[nodiscard]] std::string identity(const std::string& name) const;
   /// All groups, each before its children, and the content of each once, whatever links lead to it; 32 deep.
   [[nodiscard]] std::vector<Hdf5Group> walk() const;
   /// Names (not paths) of the children of a group, sorted. Broken links and other objects that cannot be

@@ -34,6 +34,8 @@ Hdf5Handle Hdf5Array::State::element_type() const {
 }
 
 Hdf5Handle Hdf5Array::State::memory_type(hid_t element) const {
+  // HDF5 does not convert bitfields to integers.
+  if (storage.type == "bitfield" && element == H5T_NATIVE_UINT8) element = H5T_NATIVE_B8;
   if (!compound) return {element, nullptr};
   const std::vector<hsize_t> extents = array_extents(type_of_member(id(), member).id());
   const auto rank = static_cast<unsigned>(extents.size());

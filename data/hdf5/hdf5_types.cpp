@@ -177,6 +177,8 @@ std::optional<Dtype> dtype_of_type(hid_t type) {
       return integer_dtype(type);
     case H5T_FLOAT:
       return float_dtype(type);
+    case H5T_BITFIELD:  // PyTables' bool
+      return H5Tget_size(type) == 1 ? std::optional(Dtype::u8) : std::nullopt;
     case H5T_ENUM: {
       const auto base = owned(H5Tget_super(type), H5Tclose);
       return integer_dtype(base.id());
@@ -227,6 +229,7 @@ AttributeText attribute_text(hid_t attribute) {
     case H5T_STRING:
       return H5Tis_variable_str(type.id()) > 0 ? variable_strings(attribute, space.id(), count)
                                                : fixed_strings(attribute, type.id(), count);
+    case H5T_ENUM:  // h5py's bool
     case H5T_INTEGER:
       return numbers<std::int64_t>(attribute, H5T_NATIVE_INT64, count);
     case H5T_FLOAT:

@@ -1,5 +1,6 @@
 // Hdf5File::walk(): links make a file's groups a graph, and a group may contain itself.
 #include <algorithm>
+#include <filesystem>
 #include <map>
 
 #include "data/hdf5/hdf5_types.h"
@@ -12,6 +13,18 @@ namespace {
 constexpr int kDeepest = 32;
 
 }  // namespace
+
+std::string Hdf5File::identity(const std::string& name) const {
+  const Hdf5Guard guard;
+  const auto object = owned(H5Oopen(state_->id(), name.c_str(), H5P_DEFAULT), H5Oclose);
+  if (!object.valid()) return path() + ":" + name;  // a member of a compound type
+  std::string file(static_cast<std::size_t>(std::max<ssize_t>(0, H5Fget_name(object.id(), nullptr, 0))), ' ');
+  H5Fget_name(object.id(), file.data(), file.size() + 1);
+  std::error_code failure;
+  const std::string real = std::filesystem::canonical(file, failure);
+  // HDF5's number of the file comes first, and changes whenever the file is opened again.
+  return (failure ? file : real) + identity_of(H5Oget_info, object.id()).substr(sizeof H5O_info_t::fileno);
+}
 
 std::vector<Hdf5Group> Hdf5File::walk() const {
   const Hdf5Guard guard;

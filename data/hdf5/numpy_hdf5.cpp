@@ -16,6 +16,7 @@
 
 #include "core/error.h"
 #include "data/hdf5/hdf5_types.h"
+#include "data/io/partial_file.h"
 #include "data/name_words.h"
 #include "data/tensor_names.h"
 
@@ -113,6 +114,7 @@ NumpyCopy::NumpyCopy(const std::string& folder) : path_(folder + "/lockstep-nump
                 "convert them once with `lockstep data import numpy`, into a writable directory");
   }
   ::close(descriptor);
+  remove_when_interrupted(path_);
 }
 
 // Delegating makes the destructor run if the body throws.

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstdlib>
+#include <deque>
 #include <filesystem>
 #include <map>
 #include <optional>
@@ -15,9 +16,10 @@
 #include "data/elements.h"
 #include "data/grid.h"
 #include "data/hdf5/hdf5_file.h"
+#include "data/hdf5/origins.h"
 #include "data/hdf5/output_file.h"
-#include "data/hdf5/output_lock.h"
 #include "data/hdf5/row_writer.h"
+#include "data/io/partial_file.h"
 
 namespace lockstep::data {
 namespace {
@@ -30,8 +32,6 @@ constexpr std::size_t kMostChunkBytes = 64 << 20;
 constexpr const char* kFormat = "lockstep data set 1";
 
 using Fact = std::variant<std::string, std::vector<double>, std::int64_t>;
-
-std::string aside(const std::string& path) { return path + ".partial"; }
 
 /// "set.h5" of part 3 of split "train" becomes "set-train-00003.h5".
 std::string numbered(const std::string& path, const std::string& split, std::size_t number) {
@@ -56,7 +56,7 @@ std::string split_in(const std::filesystem::path& file, const std::filesystem::p
 
 struct SetWriter::State {
   WriterOptions options;
-  std::optional<OutputLock> lock;
+  std::deque<PartialFile> partials;  ///< of written.files
   std::vector<std::pair<std::string, Fact>> facts;
   Written written;
   std::optional<Hdf5File> file;
@@ -66,7 +66,7 @@ struct SetWriter::State {
   std::int64_t rows_in_file = 0;
   std::size_t parts_of_split = 0;
   std::vector<std::int64_t> series_starts;  ///< of the split, over all its files
-  bool finished = false;
+  SampleOrigins origins;                    ///< of the split in the open file
 
   [[nodiscard]] bool many() const { return options.samples_per_file > 0; }
 
@@ -76,9 +76,8 @@ struct SetWriter::State {
       std::error_code failure;
       std::filesystem::create_directories(folder, failure);
     }
-    if (!lock) lock.emplace(options.path);
     written.files.push_back(path);
-    file = Hdf5File::create(aside(path));
+    file = Hdf5File::create(partials.emplace_back(path).temporary_path());
   }
 
   /// Chosen numbers of samples count for the largest tensor. Smaller ones get chunks of up to the same size:
@@ -108,6 +107,7 @@ struct SetWriter::State {
     if (!columns.empty()) write_series_starts();
     for (RowWriter& column : columns) column.finish();
     columns.clear();
+    if (file) std::exchange(origins, {}).write(*file, "/" + split);
   }
 
   void open_split() {
@@ -200,13 +200,7 @@ SetWriter::SetWriter(const Options& settings) : SetWriter(writer_options(setting
   }
 }
 
-SetWriter::~SetWriter() {
-  if (state_->finished) return;
-  state_->columns.clear();
-  state_->file.reset();
-  std::error_code ignored;
-  for (const auto& path : state_->written.files) std::filesystem::remove(aside(path), ignored);
-}
+SetWriter::~SetWriter() = default;
 
 void SetWriter::fact(const std::string& key, const std::string& text) {
   state_->facts.emplace_back(key, text);
@@ -217,7 +211,9 @@ void SetWriter::fact(const std::string& key, std::span<const double> numbers) {
   state_->facts.emplace_back(key, std::vector<double>(numbers.begin(), numbers.end()));
 }
 void SetWriter::fact(const std::string& key, std::int64_t number) { state_->facts.emplace_back(key, number); }
-void SetWriter::note(const std::string& sentence) { state_->written.notes.push_back(sentence); }
+void SetWriter::note(const std::string& sentence) {
+  if (!sentence.empty()) state_->written.notes.push_back(sentence);
+}
 
 void SetWriter::begin_split(const std::string& name, const std::vector<TensorSpec>& tensors) {
   state_->close_split();
@@ -238,11 +234,13 @@ void SetWriter::series_starts(std::vector<std::int64_t> samples) {
   state_->series_starts = std::move(samples);
 }
 
-void SetWriter::append(std::int64_t count, std::span<const std::byte* const> tensors) {
+void SetWriter::append(std::int64_t count, std::span<const std::byte* const> tensors,
+                       const std::string& origin, std::int64_t row) {
   for (std::int64_t first = 0; first < count;) {
     if (state_->many() && state_->rows_in_file == state_->options.samples_per_file) state_->next_part();
     const auto room = state_->many() ? state_->options.samples_per_file - state_->rows_in_file : count;
     const auto take = std::min(count - first, room);
+    if (!origin.empty()) state_->origins.add(state_->rows_in_file, origin, row + first);
     state_->write(first, take, tensors);
     first += take;
   }
@@ -256,17 +254,8 @@ Written SetWriter::finish() {
                 "check that the input is the right one and not empty");
   }
   state_->close_file();
-  for (const auto& path : state_->written.files) state_->write_facts(aside(path));
-  for (const auto& path : state_->written.files) {
-    std::error_code failure;
-    std::filesystem::rename(aside(path), path, failure);
-    if (failure) {
-      throw Error(Fault::data,
-                  fmt::format("cannot rename '{}' to '{}': {}", aside(path), path, failure.message()),
-                  "remove what is at that path, or choose another output path");
-    }
-  }
-  state_->finished = true;
+  for (const PartialFile& each : state_->partials) state_->write_facts(each.temporary_path());
+  for (const PartialFile& each : state_->partials) each.finish();
   for (const auto& [split, files] : state_->left_over())
     note(
         fmt::format("{} file(s) of split '{}' in the output directory do not belong to this dataset; remove "

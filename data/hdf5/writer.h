@@ -60,8 +60,10 @@ class SetWriter {
   /// Records, in ascending order, the samples of the current split that start a time series. Call it before
   /// append().
   void series_starts(std::vector<std::int64_t> samples);
-  /// Adds `count` samples: a block [count, shape...] per tensor, in the order of begin_split().
-  void append(std::int64_t count, std::span<const std::byte* const> tensors);
+  /// Adds `count` samples: a block [count, shape...] per tensor, in the order of begin_split(). `origin` and
+  /// `row` are as in SampleOrigins::add(); give them for all samples of a split, or for none.
+  void append(std::int64_t count, std::span<const std::byte* const> tensors, const std::string& origin = {},
+              std::int64_t row = -1);
 
   /// Writes everything out and gives the files their names. Notes name files of an earlier set that stand
   /// beside them. Throws Fault::data when a split has no samples or the disk refuses.

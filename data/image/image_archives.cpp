@@ -16,6 +16,7 @@
 #include "data/image/split_folders.h"
 #include "data/io/bytes_file.h"
 #include "data/io/file_archive.h"
+#include "data/io/globs.h"
 
 namespace lockstep::data {
 namespace {
@@ -49,7 +50,7 @@ std::vector<std::string> visible_parts(const std::string& name) {
   std::vector<std::string> parts;
   for (const std::filesystem::path& part : std::filesystem::path(name).relative_path()) {
     if (part == "." || part.empty()) continue;
-    if (part.string().starts_with('.') || part == "__MACOSX") return {};
+    if (part == ".." || is_system_name(part)) return {};
     parts.push_back(part);
   }
   return parts;

@@ -38,15 +38,15 @@ struct Named {
   void add(const ImageTree& folder, const std::string& image, std::int32_t label) {
     images.push_back({folder.path + "/" + image, label});
   }
-  /// Merges the classes whose names look the same, and returns an example.
-  std::string merge_spellings() {
-    LabelSpellings spellings;
-    for (const auto& [name, number] : classes) spellings.add(name);
+  void merge_spellings(bool keeps_case, std::vector<std::string>& notes) {
+    std::vector<std::string> names;
+    for (const auto& [name, number] : classes) names.push_back(name);
+    const std::vector<std::string> kept = merged_classes(names, keeps_case, notes);
+    if (kept == names) return;
     std::vector<std::int32_t> merged(classes.size());
     for (const auto& [name, number] : std::exchange(classes, {}))
-      merged[static_cast<std::size_t>(number)] = number_of(spellings.preferred(name));
+      merged[static_cast<std::size_t>(number)] = number_of(kept[find_class(kept, name)]);
     for (ListedImage& image : images) image.label = merged[static_cast<std::size_t>(image.label)];
-    return spellings.difference();
   }
 };
 
@@ -72,6 +72,7 @@ class Lister {
 
   std::string root_;
   std::string source_;
+  bool keeps_case_ = false;
   std::optional<ImageLabels> labels_;
   std::map<std::string, std::int32_t> label_of_class_;  ///< by visible_form()
   ImageListing listing_;
@@ -169,7 +170,9 @@ std::int32_t Lister::label_of(const std::string& name) const {
   const std::size_t space = labels_ ? name.find(' ') : std::string::npos;
   if (found == label_of_class_.end() && space != std::string::npos && std::isdigit(name[space + 1]) != 0)
     found = label_of_class_.find(visible_form(name.substr(0, space)));
-  return found == label_of_class_.end() ? -1 : found->second;
+  if (found != label_of_class_.end()) return found->second;
+  const std::size_t caseless = find_class(listing_.class_names, name);
+  return keeps_case_ || caseless == listing_.class_names.size() ? -1 : static_cast<std::int32_t>(caseless);
 }
 
 /// The label of each of the named classes. A list may count the classes of training from 0.
@@ -222,8 +225,7 @@ void Lister::add_split(const SplitFolder& split) {
   const bool listed = !named.images.empty();
   if (!listed) named = by_folders(folder);
   if (named.classes.empty()) return note_unlabelled(folder, split.split);
-  if (const std::string merged = named.merge_spellings(); !merged.empty())
-    listing_.notes.push_back(merged + ", and are treated as one class");
+  named.merge_spellings(keeps_case_, listing_.notes);
   if (train) name_classes(named, listed || folder.numbered);
   const auto labels = numbers_of(named, folder);
   for (auto& image : named.images) image.label = labels[static_cast<std::size_t>(image.label)];
@@ -274,6 +276,7 @@ void Lister::find_labels(const ImageTree& tree, const ImageTree& training,
 }
 
 ImageListing Lister::list(const LabelColumns& columns) {
+  keeps_case_ = columns.keeps_case;
   SkippedFiles left_out;
   std::vector<std::string> others;
   ImageTree tree = read_image_tree(root_, left_out, &others, ArchivedFiles::listed);

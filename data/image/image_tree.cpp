@@ -15,6 +15,7 @@
 #include "data/image/image_archives.h"
 #include "data/io/bytes_file.h"
 #include "data/io/file_archive.h"
+#include "data/io/globs.h"
 
 namespace lockstep::data {
 namespace {
@@ -72,7 +73,7 @@ class Reader {
     std::error_code unknown;
     const fs::path& path = entry.path();
     const std::string name = path.filename().string();
-    const bool hidden = name.starts_with('.');
+    const bool hidden = is_system_name(name);
     const bool to_nothing = entry.is_symlink(unknown) && !entry.exists(unknown);  // reading it says so
     if (entry.is_directory(unknown)) {
       take_folder(path, tree);
@@ -89,7 +90,7 @@ class Reader {
   void take_folder(const fs::path& path, ImageTree& tree) {
     std::error_code unknown;
     const std::string name = path.filename().string();
-    if (name.starts_with('.') || name == "__MACOSX") {
+    if (is_system_name(name)) {
       ++left_out_["directory " + name];
     } else if (std::ranges::find(came_through_, fs::canonical(path, unknown)) != came_through_.end()) {
       ++left_out_["symbolic link to a parent directory"];
@@ -127,7 +128,7 @@ std::vector<std::string> archives_at(const std::string& path) {
   std::vector<std::string> archives;
   for (const fs::directory_entry& entry : fs::directory_iterator(path, unknown)) {
     const std::string name = entry.path().filename();
-    if (name.starts_with('.')) continue;
+    if (is_system_name(name)) continue;
     if (entry.is_directory(unknown) || without_image_extension(name) != name) return {};
     if (has_archive_name(lower(name))) archives.push_back(entry.path());
   }

@@ -13,6 +13,7 @@ namespace lockstep::data {
 struct LabelColumns {
   std::string file;
   std::vector<std::string> labels;  ///< several are one-hot columns
+  bool keeps_case = false;          ///< see merged_classes()
 };
 
 struct LabelList {

@@ -7,6 +7,7 @@
 
 #include "core/error.h"
 #include "data/elements.h"
+#include "data/import/accounting.h"
 #include "data/import/import_samples.h"
 #include "data/schema/boxes/box_targets.h"
 #include "data/schema/class_labels.h"
@@ -25,18 +26,19 @@ std::vector<bool> drawn(const Options& settings, const std::vector<ImportSource>
   const auto labels = std::ranges::find_if(sources, [](const ImportSource& each) {
     return each.classes.classes && each.tensor.spec.shape.rank() == 0 && each.tensor.samples_per_row == 1;
   });
-  const auto trains = [&](std::size_t place) { return splits.empty() || splits[place] == SplitKind::train; };
+  const auto trains = [&](std::size_t place) { return splits[place] == SplitKind::train; };
   std::vector<bool> held(static_cast<std::size_t>(sources.front().tensor.rows));
-  const std::int64_t places =
-      splits.empty() ? std::ssize(held) : std::ranges::count(splits, SplitKind::train);
+  const std::int64_t places = std::ranges::count(splits, SplitKind::train);
   std::vector<bool> chosen =
       tail_holdout(places, static_cast<std::int64_t>(fraction * static_cast<double>(places)));
-  if (fraction > 0 && labels != sources.end()) {
+  if (labels != sources.end()) {
     const std::vector<std::int32_t> all = labels_of(labels->tensor);
     std::vector<std::int32_t> classes;
     for (std::size_t place = 0; place < all.size(); ++place)
       if (trains(place)) classes.push_back(all[place]);
-    chosen = stratified_holdout(classes, fraction, static_cast<std::uint64_t>(settings.integer("seed")));
+    require_plausible_classes(classes, labels->classes.names, settings);
+    if (fraction > 0)
+      chosen = stratified_holdout(classes, fraction, static_cast<std::uint64_t>(settings.integer("seed")));
   }
   for (std::size_t place = 0, next = 0; place < held.size(); ++place)
     held[place] = trains(place) && chosen[next++];
@@ -67,7 +69,7 @@ std::vector<bool> held_back(const Options& settings, const std::vector<ImportSou
 
 class Copier {
  public:
-  Copier(SetWriter& writer, std::vector<ImportSource> sources)
+  Copier(SetWriter& writer, std::vector<ImportSource> sources, bool measures)
       : writer_(writer), sources_(std::move(sources)), blocks_(sources_.size()) {
     const auto is_numeric = [](const ImportSource& source) { return source.tensor.spec.shape.rank() > 0; };
     std::vector<std::string> names;
@@ -75,19 +77,20 @@ class Copier {
     const int input = find_input(names);
     auto measured = input < 0 ? sources_.begin() : sources_.begin() + input;
     if (!is_numeric(*measured)) measured = std::ranges::find_if(sources_, is_numeric);
-    if (measured == sources_.end()) return;
+    if (measured == sources_.end() || !measures) return;
     measured_ = static_cast<std::size_t>(measured - sources_.begin());
     statistics_ = std::make_unique<ChannelStatistics>(measured->tensor.spec);
   }
 
-  void copy(const std::string& split, const std::vector<bool>& chosen) {
+  void copy(const std::string& split, const std::vector<bool>& chosen, const std::vector<ImportPart>& parts) {
     std::vector<TensorSpec> tensors;
     for (const auto& source : sources_) tensors.push_back(source.tensor.spec);
     writer_.begin_split(split, tensors);
     writer_.series_starts(kept_series_starts(sources_.front().series_starts, chosen, true));
-    for (std::size_t place = 0; place < chosen.size(); ++place) {
-      if (chosen[place]) copy_place(static_cast<std::int64_t>(place), split == "train");
-    }
+    std::size_t place = 0;
+    for (const ImportPart& part : parts)
+      for (std::int64_t row = 0; row < part.rows; ++row, ++place)
+        if (chosen[place]) copy_place(static_cast<std::int64_t>(place), part, row, split == "train");
   }
 
   void write_facts() const {
@@ -108,11 +111,12 @@ class Copier {
     if (!statistics_) return;
     writer_.fact("mean", statistics_->mean());
     writer_.fact("deviation", statistics_->deviation());
+    writer_.note(statistics_->noise_note());
     writer_.fact("mean_of", sources_[measured_].tensor.spec.name);
   }
 
  private:
-  void copy_place(std::int64_t place, bool measure) {
+  void copy_place(std::int64_t place, const ImportPart& part, std::int64_t row, bool measure) {
     std::vector<const std::byte*> pointers;
     const std::int64_t samples = sources_.front().tensor.samples_per_row;
     for (std::size_t i = 0; i < sources_.size(); ++i) {
@@ -124,10 +128,12 @@ class Copier {
     }
     if (measure && statistics_ && !statistics_->add(blocks_[measured_].data(), samples)) {
       throw Error(
-          Fault::data, fmt::format("{} contains NaN or Inf at index {}", sources_[measured_].where, place),
+          Fault::data,
+          fmt::format("{} contains NaN or Inf at index {}, in '{}'", sources_[measured_].where, place,
+                      part.origin),
           "declare the missing value in the _FillValue attribute, or replace these values before importing");
     }
-    writer_.append(samples, pointers);
+    writer_.append(samples, pointers, part.origin, part.is_one_sample ? -1 : row * samples);
   }
 
   SetWriter& writer_;
@@ -139,23 +145,31 @@ class Copier {
 
 }  // namespace
 
-Written copy_sources(std::vector<ImportSource> sources, const std::vector<SplitKind>& splits,
-                     const Options& settings) {
+Written copy_sources(std::vector<ImportSource> sources, const std::vector<ImportPart>& parts,
+                     const Options& settings, bool measures) {
+  std::vector<SplitKind> splits;
+  for (const ImportPart& part : parts)
+    splits.insert(splits.end(), static_cast<std::size_t>(part.rows), part.split);
   const std::vector<bool> held = held_back(settings, sources, splits);
   std::map<std::string, std::string> origins;
   for (const ImportSource& source : sources) origins[source.tensor.spec.name] = source.where;
   SetWriter writer(settings);
-  Copier copier(writer, std::move(sources));
+  Copier copier(writer, std::move(sources), measures);
   for (const SplitKind kind : {SplitKind::train, SplitKind::validation, SplitKind::test}) {
     std::vector<bool> chosen(held.size());
     for (std::size_t row = 0; row < held.size(); ++row) {
-      const SplitKind own = splits.empty() ? SplitKind::train : splits[row];
+      const SplitKind own = splits[row];
       chosen[row] = (own == SplitKind::train && held[row] ? SplitKind::validation : own) == kind;
     }
     if (kind == SplitKind::train || std::ranges::find(chosen, true) != chosen.end())
-      copier.copy(std::string(split_name(kind)), chosen);
+      copier.copy(std::string(split_name(kind)), chosen, parts);
   }
   copier.write_facts();
+  writer.fact("sources", fmt::format("{}", fmt::join(settings.texts("tensors"), "\n")));
+  writer.fact("source_options", fmt::format("sample_axes={}\nsamples_last={}\nlayout={}\nunwritten={}",
+                                            parts.front().is_one_sample ? 0 : settings.integer("sample_axes"),
+                                            settings.boolean("samples_last"), settings.text("layout"),
+                                            settings.text("unwritten")));
   if (settings.integer("classes") > 0) writer.fact("classes", settings.integer("classes"));
   Written written = writer.finish();
   written.origins = std::move(origins);

@@ -23,8 +23,16 @@ struct ImportSource {
   [[nodiscard]] std::int64_t samples() const { return tensor.rows * tensor.samples_per_row; }
 };
 
-/// `splits` has the split of each row; if it is empty, all are for training. `settings` are the importer's.
-[[nodiscard]] Written copy_sources(std::vector<ImportSource> sources, const std::vector<SplitKind>& splits,
-                                   const Options& settings);
+/// Consecutive rows of all sources that come from one place.
+struct ImportPart {
+  std::string origin;
+  std::int64_t rows = 0;
+  SplitKind split = SplitKind::train;
+  bool is_one_sample = false;
+};
+
+/// `settings` are the importer's. `measures` is false for samples that are only predicted.
+[[nodiscard]] Written copy_sources(std::vector<ImportSource> sources, const std::vector<ImportPart>& parts,
+                                   const Options& settings, bool measures);
 
 }  // namespace lockstep::data

@@ -8,6 +8,7 @@
 #include "core/error.h"
 #include "data/hdf5/memory_rows.h"
 #include "data/import/gathering.h"
+#include "data/numbers.h"
 #include "data/schema/converted_rows.h"
 #include "data/schema/tensor_access.h"
 #include "data/tensor_names.h"
@@ -21,7 +22,9 @@ bool Gathering::is_constant(const std::string& source) const {
 }
 
 std::string Gathering::constant_text(const Match& match, const std::string& source) const {
-  if (source == "*") {
+  if (source == kDirectoryName)
+    return std::filesystem::absolute(files_[match.file]).lexically_normal().parent_path().filename();
+  if (source == kMatchedName) {
     return match.words.empty() ? std::filesystem::path(files_[match.file]).stem().string()
                                : match.words[class_word_];
   }
@@ -49,17 +52,26 @@ std::string Gathering::constant_text(const Match& match, const std::string& sour
   return name == tensor.names.end() ? fmt::format("{}", value) : name->second;
 }
 
-/// The values are numbers if all of them are, and otherwise the names of classes.
+/// The values are numbers if all of them are, and otherwise the names of classes. Blanks among the numbers of
+/// a tensor without classes are missing values.
 StoredTensor Gathering::open_constant(const std::string& source, const std::string& name) const {
   std::vector<std::string> texts;
   texts.reserve(matches_.size());
   for (const Match& match : matches_) texts.push_back(constant_text(match, source));
+  const bool has_classes = is_class_name(name) || settings_.text("task") == "classes";
+  const auto is_number = [](const std::string& text) { return numbers_in(text).size() == 1; };
+  const auto is_blank = [](const std::string& text) { return is_missing_cell(text); };
+  const bool has_gaps =
+      !has_classes && std::ranges::any_of(texts, is_blank) && std::ranges::any_of(texts, is_number) &&
+      std::ranges::all_of(texts, [&](const std::string& text) { return is_number(text) || is_blank(text); });
+  if (has_gaps) std::ranges::replace_if(texts, is_blank, "nan");
   const std::int64_t width = std::ssize(numbers_in(texts.front()));
   const auto has_width = [&](const std::string& text) { return std::ssize(numbers_in(text)) == width; };
-  const bool are_numbers =
-      width > 0 && !(source == "*" && is_class_name(name)) && std::ranges::all_of(texts, has_width);
+  const bool are_numbers = width > 0 &&
+                           !((source == kMatchedName || source == kDirectoryName) && has_classes) &&
+                           std::ranges::all_of(texts, has_width);
   StoredTensor tensor;
-  tensor.spec = {name, Dtype::f64, are_numbers && width > 1 ? Shape{width} : Shape{}};
+  tensor.spec = {name, Dtype::f64, are_numbers && width > 1 ? Shape{width} : Shape{}, has_gaps};
   tensor.rows = rows_;
   tensor.samples_per_row = samples_per_row_;
   tensor.where = fmt::format("'{}:{}'", files_.front(), source);

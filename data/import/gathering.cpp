@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <iterator>
 #include <map>
+#include <set>
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
@@ -15,6 +16,7 @@
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
 #include "data/schema/converted_rows.h"
+#include "data/schema/files/contents_hint.h"
 #include "data/schema/unwritten_data.h"
 #include "data/tensor_names.h"
 
@@ -122,7 +124,7 @@ class Gathering::GatheredRows final : public RowReader {
 };
 
 bool Gathering::names_dataset(const std::string& source) {
-  return source != "*" && source.find('@') == std::string::npos;
+  return source != kMatchedName && source != kDirectoryName && source.find('@') == std::string::npos;
 }
 
 std::string Gathering::with_words(std::string source, const std::vector<std::string>& words) {
@@ -136,6 +138,15 @@ std::string Gathering::with_words(std::string source, const std::vector<std::str
   return source;
 }
 
+std::string Gathering::matched_object(const Match& match, const std::string& source) {
+  return with_words(source.substr(0, source.find('/', source.rfind('*'))), match.words);
+}
+
+std::string Gathering::name_of_match(const Match& match, const std::string& source) const {
+  if (match.words.empty()) return files_[match.file];
+  return files_[match.file] + (source.starts_with('/') ? ":" : ":/") + matched_object(match, source);
+}
+
 bool Gathering::is_needed(const std::vector<std::string>& files, const std::vector<std::string>& sources,
                           const Options& settings) {
   if (files.size() > 1 || settings.integer("sample_axes") == 0) return true;
@@ -146,26 +157,30 @@ bool Gathering::is_needed(const std::vector<std::string>& files, const std::vect
 }
 
 Gathering::Gathering(std::vector<std::string> files, const std::vector<std::string>& sources,
-                     Options settings)
+                     Options settings, SkippedInputs& skipped)
     : files_(std::move(files)), settings_(std::move(settings)) {
   const auto weight = [](const std::string& each) {
     return names_dataset(each) ? 1 + wildcards_in(each) : 0;
   };
-  const std::string lead = *std::ranges::max_element(sources, {}, weight);
+  const std::string& lead = lead_ = *std::ranges::max_element(sources, {}, weight);
   if (!names_dataset(lead))
     throw Error(Fault::config, "--tensors selects no HDF5 dataset",
                 "add the input, for example image=/*/image");
   for (std::size_t file = 0; file < files_.size(); ++file) {
     const std::size_t before = matches_.size();
-    find_matches(file, lead, lead.starts_with('/') ? 1 : 0, "", {});
+    find_matches({.file = file}, lead, lead.starts_with('/') ? 1 : 0, "", matches_, skipped);
     if (matches_.size() == before)
-      throw Error(Fault::data, fmt::format("'{}' has no HDF5 dataset that matches '{}'", files_[file], lead),
-                  "run `lockstep data info` to list the contents of the file");
+      throw with_contents(
+          {Fault::data, fmt::format("'{}' has no HDF5 dataset that matches '{}'", files_[file], lead),
+           "each file must have all sources"},
+          {files_[file]});
   }
-  if (!incomplete_.empty())
-    notes_.push_back(fmt::format("skipped, because the rest of '{}' is missing there: {}", lead,
-                                 abbreviated_list(incomplete_)));
   choose_sample_axes(sources, lead);
+  for (const std::string& source : sources)
+    if (names_dataset(source) && matched_object({}, source) != matched_object({}, lead) &&
+        wildcards_in(source) == wildcards_in(lead))
+      skip_unpaired(source, skipped);
+  assign_splits(sources, skipped);
   // The rows are those of the first source that has any.
   const auto counted =
       std::ranges::find_if(sources, [&](const std::string& each) { return !is_constant(each); });
@@ -182,12 +197,12 @@ Gathering::Gathering(std::vector<std::string> files, const std::vector<std::stri
       samples_per_row_ =
           Shape(std::vector(shape.extents().begin() + 1, shape.extents().begin() + sample_axes_)).count();
     }
+    if (match.rows == 0) skipped.add("empty match(es)", name_of_match(match, lead));
     rows_ += match.rows;
   }
   std::erase_if(matches_, [](const Match& match) { return match.rows == 0; });
   if (matches_.empty())
     throw Error(Fault::data, fmt::format("all matches of '{}' are empty", lead), "check the input");
-  assign_splits(std::ranges::count(sources, "*") > 0);
   notes_.push_back(fmt::format("gathered {} match(es) of '{}' in {} file(s), each with {}", matches_.size(),
                                lead, files_.size(),
                                sample_axes_ == 0 ? "one sample" : "samples along its first axis"));
@@ -198,10 +213,25 @@ const Hdf5File& Gathering::file_of(const Match& match) const {
   return *current_;
 }
 
+/// Reports the matches of another source that the lead lacks. The reverse is an error when they are read.
+void Gathering::skip_unpaired(const std::string& source, SkippedInputs& skipped) const {
+  if (wildcards_in(source) == 0) return;
+  std::set<std::string> paired;
+  for (const Match& match : matches_) paired.insert(name_of_match(match, source));
+  std::vector<Match> own;
+  for (std::size_t file = 0; file < files_.size(); ++file)
+    find_matches({.file = file}, source, source.starts_with('/') ? 1 : 0, "", own, skipped);
+  for (const Match& match : own)
+    if (!paired.contains(name_of_match(match, source)))
+      skipped.add(fmt::format("match(es) of '{}' without one of '{}'", source, lead_),
+                  name_of_match(match, source));
+}
+
 /// Matches the part of `source` from `at` on, within the group or compound dataset `parent`.
-void Gathering::find_matches(std::size_t file, const std::string& source, std::size_t at,
-                             const std::string& parent, const std::vector<std::string>& words) {
-  const Hdf5File open = file_of({.file = file});
+void Gathering::find_matches(const Match& match, const std::string& source, std::size_t at,
+                             const std::string& parent, std::vector<Match>& found,
+                             SkippedInputs& skipped) const {
+  const Hdf5File open = file_of(match);
   const std::size_t end = std::min(source.find('/', at), source.size());
   const std::string part = source.substr(at, end - at);
   const bool is_last = end == source.size();
@@ -212,25 +242,32 @@ void Gathering::find_matches(std::size_t file, const std::string& source, std::s
   std::vector<std::string> names{part};
   if (star != std::string::npos) {
     names = open.datasets(parent.empty() ? "/" : parent);
-    if (!is_last) std::ranges::move(open.groups(parent.empty() ? "/" : parent), std::back_inserter(names));
+    std::ranges::move(open.groups(parent.empty() ? "/" : parent), std::back_inserter(names));
     std::erase_if(names, [&](const std::string& name) {
       return name.size() + 1 < part.size() || !name.starts_with(part.substr(0, star)) ||
-             !name.ends_with(part.substr(star + 1)) || name.starts_with('#');
+             !name.ends_with(part.substr(star + 1));
     });
     sort_naturally(names);
   }
   for (const std::string& name : names) {
     const std::string path = parent + "/" + name;
-    std::vector<std::string> own = words;
-    if (star != std::string::npos) own.push_back(name.substr(star, name.size() + 1 - part.size()));
-    const bool is_member = is_last && !parent.empty() && open.has_dataset(parent) &&
+    Match own = match;
+    if (star != std::string::npos) own.words.push_back(name.substr(star, name.size() + 1 - part.size()));
+    const bool is_dataset = open.has_dataset(path), is_group = !is_dataset && open.has_group(path);
+    const bool is_member = !is_dataset && !parent.empty() && open.has_dataset(parent) &&
                            std::ranges::count(open.dataset(parent).members(), name) > 0;
-    if (is_last && (star != std::string::npos || is_member || open.has_dataset(path)))
-      matches_.push_back({.file = file, .words = std::move(own)});
-    else if (!is_last && (open.has_group(path) || open.has_dataset(path)))
-      find_matches(file, source, end + 1, path, own);
-    else if (!words.empty() && open.has_group(parent))
-      incomplete_.push_back(parent);
+    if (star != std::string::npos && (name.starts_with('#') || is_system_name(name))) {
+      skipped.add("hidden or system object(s)", open.path() + ":" + path);
+    } else if (is_last && (is_dataset || is_member)) {
+      found.push_back(std::move(own));
+    } else if (!is_last && (is_dataset || is_group)) {
+      find_matches(own, source, end + 1, path, found, skipped);
+    } else if (!is_group && std::ranges::count(open.datasets(parent + "/"), name) > 0) {
+      static_cast<void>(open.dataset(path));  // it is listed, so this reports why it cannot be opened
+    } else if (!own.words.empty()) {
+      skipped.add(fmt::format("object(s) without a dataset '{}'", source),
+                  open.path() + ":" + (is_group ? path : parent));
+    }
   }
 }
 

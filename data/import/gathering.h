@@ -2,8 +2,8 @@
 //
 // A source is a path such as "/*/image", in which * stands for any part of one name. A match is a file
 // together with the texts that the wildcards stand for; all sources of an import have the same matches. A
-// source can also give one value for all samples of a match: a scalar dataset, an attribute ("/*@label"), or
-// the name that the first wildcard matched ("*").
+// source can also give one value for all samples of a match: a scalar dataset, an attribute ("/*@label"),
+// the name that the first wildcard matched ("*"), or that of the file's directory ("*/").
 #pragma once
 
 #include <map>
@@ -12,10 +12,14 @@
 #include <vector>
 
 #include "core/config/options.h"
+#include "data/import/accounting.h"
+#include "data/import/copy_sources.h"
 #include "data/schema/stored_tensor.h"
-#include "data/split_names.h"
 
 namespace lockstep::data {
+
+inline constexpr const char* kMatchedName = "*";
+inline constexpr const char* kDirectoryName = "*/";
 
 class Gathering {
  public:
@@ -25,15 +29,16 @@ class Gathering {
 
   /// `settings` are the importer's. Throws Fault::data if nothing matches, and Fault::config if it is unclear
   /// whether a match is one sample.
-  Gathering(std::vector<std::string> files, const std::vector<std::string>& sources, Options settings);
+  Gathering(std::vector<std::string> files, const std::vector<std::string>& sources, Options settings,
+            SkippedInputs& skipped);
 
   /// Returns the rows of all matches as one tensor, which is fast to read in order from one thread. This
   /// object and `cache` must outlive it. Throws Fault::data if the matches differ in their shapes or units.
   [[nodiscard]] StoredTensor open(const std::string& source, const std::string& name,
                                   BlockCache& cache) const;
 
-  /// The split of each row: that of a matched name or a file's name, if the others include a training split.
-  [[nodiscard]] const std::vector<SplitKind>& splits() const noexcept { return splits_; }
+  /// The matches, in the order of their rows.
+  [[nodiscard]] std::vector<ImportPart> parts() const;
   /// TimeSeries::starts: each match starts a series, unless it is one sample.
   [[nodiscard]] std::vector<bool> series_starts() const;
   [[nodiscard]] const std::vector<std::string>& notes() const noexcept { return notes_; }
@@ -43,6 +48,7 @@ class Gathering {
     std::size_t file = 0;
     std::vector<std::string> words;  ///< what the wildcards stand for
     std::int64_t first = 0, rows = 1;
+    SplitKind split = SplitKind::train;
   };
   class GatheredRows;
 
@@ -50,10 +56,17 @@ class Gathering {
   /// Replaces the wildcards in order.
   [[nodiscard]] static std::string with_words(std::string source, const std::vector<std::string>& words);
 
-  void find_matches(std::size_t file, const std::string& source, std::size_t at, const std::string& parent,
-                    const std::vector<std::string>& words);
+  /// The path of `source` up to its last wildcard: the group or dataset that a match stands for.
+  [[nodiscard]] static std::string matched_object(const Match& match, const std::string& source);
+  [[nodiscard]] std::string name_of_match(const Match& match, const std::string& source) const;
+
+  void find_matches(const Match& match, const std::string& source, std::size_t at, const std::string& parent,
+                    std::vector<Match>& found, SkippedInputs& skipped) const;
+  void skip_unpaired(const std::string& source, SkippedInputs& skipped) const;
   void choose_sample_axes(const std::vector<std::string>& sources, const std::string& lead);
-  void assign_splits(bool names_are_classes);
+  [[nodiscard]] std::size_t find_class_word() const;
+  [[nodiscard]] std::string split_path(const Match& match, const std::vector<std::string>& sources) const;
+  void assign_splits(const std::vector<std::string>& sources, SkippedInputs& skipped);
   [[nodiscard]] const Hdf5File& file_of(const Match& match) const;
   [[nodiscard]] bool is_constant(const std::string& source) const;
   [[nodiscard]] std::string constant_text(const Match& match, const std::string& source) const;
@@ -64,11 +77,11 @@ class Gathering {
   std::vector<std::string> files_;
   Options settings_;
   std::vector<Match> matches_;
-  std::vector<SplitKind> splits_;
+  std::string lead_;            ///< the source with the most wildcards, which defines the matches
   std::size_t class_word_ = 0;  ///< the wildcard that the source "*" stands for: the first that is no split
   int sample_axes_ = 1;
   std::int64_t rows_ = 0, samples_per_row_ = 1;
-  std::vector<std::string> incomplete_, notes_;  ///< the first are groups that lack the rest of a path
+  std::vector<std::string> notes_;
   mutable std::optional<Hdf5File> current_;
 };
 

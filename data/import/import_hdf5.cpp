@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <iterator>
 #include <memory>
+#include <sstream>
 
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
@@ -18,7 +19,7 @@
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
 #include "data/schema/class_labels.h"
-#include "data/schema/files/import_hint.h"
+#include "data/schema/files/contents_hint.h"
 #include "data/schema/layout.h"
 #include "data/schema/read_targets.h"
 #include "data/schema/split_tensors.h"
@@ -26,6 +27,7 @@
 #include "data/schema/time_series.h"
 #include "data/schema/unwritten_data.h"
 #include "data/tensor_names.h"
+#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
@@ -35,7 +37,8 @@ constexpr Setting kHdf5OwnSettings[] = {
     {"tensors", SettingType::texts, "[]",
      "mapping of tensor names to HDF5 datasets: [field=/trefht] or [image=/x, label=/y]; [field=/t2m+/u10] "
      "stacks channels or columns; /*/image gathers a group per sample, /table/energy is a member of a "
-     "compound type, /*@label an attribute, and * the matched name; if omitted: the input and target of "
+     "compound type, /*@label an attribute, * the matched name, and */ the file's directory; if omitted: the "
+     "input and target of "
      "every split"},
     {"sample_axes", SettingType::integer, "1",
      "number of leading axes that index samples: 2 for [member, time, latitude, longitude]; 0: each file or "
@@ -48,9 +51,11 @@ constexpr Setting kHdf5OwnSettings[] = {
      "fraction of the samples held out for validation: stratified by class, or the end of the first axis if "
      "there are no labels",
      "[0,1)"},
+    kSplitsSetting,
+    kKeepCaseSetting,
     {"seed", SettingType::integer, "1", "random seed of the validation split", "[0,inf)"},
     {"task", SettingType::text, "auto",
-     "task type if tensors is omitted; classes: classification; numbers: regression; boxes: detection",
+     "task type; classes: classification; numbers: regression; boxes: detection, if tensors is omitted",
      "auto|classes|numbers|boxes"},
     {"box_columns", SettingType::texts, "[ymin, xmin, ymax, xmax, class]",
      "columns of the stored boxes, as data.box_columns"},
@@ -89,7 +94,7 @@ std::pair<std::string, std::string> names_in(const std::string& mapping) {
 /// Whether the tensor holds classes: by its name, or as the only target where the settings number them.
 bool are_labels(const std::string& name, const Options& settings) {
   const auto classes = [](const std::string& mapping) { return is_class_name(names_in(mapping).first); };
-  const bool numbered = settings.integer("first_label") != 0;
+  const bool numbered = settings.integer("first_label") != 0 || settings.text("task") == "classes";
   if (is_class_name(name)) return numbered || settings.integer("sample_axes") <= 1;
   return numbered && is_target_name(name) && std::ranges::none_of(settings.texts("tensors"), classes);
 }
@@ -101,10 +106,14 @@ void read_labels(ImportSource& source, const Options& settings, const Shape& inp
   const std::int64_t first = settings.integer("first_label");
   if (first == 0 && tensor.names.empty() && tensor.spec.shape.count() != 1 && !looks_one_hot(tensor)) return;
   StoredTensor* const only[] = {&tensor};
-  source.classes = read_targets(only, {.kind = Targets::classes,
-                                       .ignored = settings.integer("ignore_label"),
-                                       .first = first,
-                                       .input = input});
+  std::vector<std::string> names;
+  for (const auto& [number, name] : tensor.names) names.push_back(name);
+  source.classes =
+      read_targets(only, {.kind = Targets::classes,
+                          .ignored = settings.integer("ignore_label"),
+                          .first = first,
+                          .input = input,
+                          .names = merged_classes(names, settings.boolean("keep_case"), tensor.notes)});
 }
 
 /// A plane is a field of one channel.
@@ -148,7 +157,9 @@ StoredTensor open_source(const Hdf5File& file, const std::string& path, const st
 ImportSource open_mapping(const Hdf5File& file, const Gathering* gathering, const std::string& mapping,
                           const Options& settings, std::vector<StoredTensor>& datasets) {
   const int sample_axes = static_cast<int>(settings.integer("sample_axes"));
-  const auto [name, paths] = names_in(mapping);
+  auto [name, paths] = names_in(mapping);
+  if (settings.text("task") == "numbers" && is_class_name(name))
+    name = "target";  // training goes by the name
   ImportSource source{.where = fmt::format("'{}:{}'", file.path(), paths)};
   for (const auto& path : datasets_in(file, paths)) {
     // Places are read in order: one block is enough.
@@ -208,6 +219,9 @@ void read_all_labels(std::vector<ImportSource>& sources, const Options& settings
   const int found = find_input(names);
   const Shape input = found < 0 ? Shape{} : sources[static_cast<std::size_t>(found)].tensor.spec.shape;
   for (ImportSource& source : sources) {
+    StoredTensor* const only[] = {&source.tensor};
+    if (settings.text("task") == "numbers" && is_target_name(source.tensor.spec.name))
+      static_cast<void>(read_targets(only, {.kind = Targets::numbers}));
     if (!are_labels(source.tensor.spec.name, settings) && source.tensor.names.empty()) continue;
     read_labels(source, settings, input);
     add_channel(source.tensor.spec.shape);
@@ -238,20 +252,9 @@ std::vector<ImportSource> make_sources(const Hdf5File& file, const Gathering* ga
   return sources;
 }
 
-Written import_hdf5(const Options& settings) {
-  if (settings.texts("input").empty())
-    throw Error(Fault::config, "no input file was given", "pass HDF5 files with --input");
-  if (!settings.given("tensors")) {
-    if (settings.given("sample_axes") || settings.given("held_back") || settings.boolean("samples_last"))
-      throw Error(Fault::config, "sample_axes, samples_last and held_back require tensors to be set",
-                  "select the HDF5 datasets, for example --tensors '[field=/trefht]'");
-    try {
-      return import_samples(settings);
-    } catch (const Error& error) {
-      throw with_import_hint(error, settings.texts("input"));
-    }
-  }
-  const std::vector<std::string> files = expand_globs(settings.texts("input"), GlobOrder::natural);
+Written import_tensors(const Options& settings, bool measures) {
+  SkippedInputs skipped;
+  const std::vector<std::string> files = input_files(settings.texts("input"), skipped);
   const auto file = Hdf5File::open(files.front());
   std::vector<std::string> paths;
   for (const auto& mapping : settings.texts("tensors"))
@@ -261,14 +264,44 @@ Written import_hdf5(const Options& settings) {
   if (settings.boolean("samples_last") && (gathers || settings.integer("sample_axes") != 1))
     throw Error(Fault::config, "samples_last reads one axis of samples from the datasets of a single file",
                 "import each file separately, without sample_axes, and list the results in data.files");
-  if (!gathers) return copy_sources(make_sources(file, nullptr, settings), {}, settings);
-  const Gathering gathering(files, paths, settings);
-  Written written = copy_sources(make_sources(file, &gathering, settings), gathering.splits(), settings);
+  if (!gathers) {
+    std::vector<ImportSource> sources = make_sources(file, nullptr, settings);
+    const ImportPart all{files.front(), sources.front().tensor.rows,
+                         stated_splits(files, settings, skipped).front()};
+    return skipped.report(copy_sources(std::move(sources), {all}, settings, measures));
+  }
+  const Gathering gathering(files, paths, settings, skipped);
+  Written written =
+      copy_sources(make_sources(file, &gathering, settings), gathering.parts(), settings, measures);
   written.notes.insert(written.notes.begin(), gathering.notes().begin(), gathering.notes().end());
-  return written;
+  return skipped.report(written);
+}
+
+Written import_hdf5(const Options& settings) {
+  if (settings.texts("input").empty())
+    throw Error(Fault::config, "no input file was given", "pass HDF5 files with --input");
+  if (settings.given("tensors")) return import_tensors(settings, true);
+  if (settings.given("sample_axes") || settings.given("held_back") || settings.boolean("samples_last"))
+    throw Error(Fault::config, "sample_axes, samples_last and held_back require tensors to be set",
+                "select the HDF5 datasets, for example --tensors '[field=/trefht]'");
+  return import_samples(settings, true);
 }
 
 }  // namespace
+
+Written repeat_import(const std::vector<std::string>& files, const std::string& mapping,
+                      const std::string& options, const std::string& output) {
+  std::string inputs;
+  for (const std::string& file : files) inputs += (inputs.empty() ? "" : ", ") + yaml_string(file);
+  std::vector<std::pair<std::string, std::string>> given{{"input", "[" + inputs + "]"},
+                                                         {"tensors", "[" + yaml_string(mapping) + "]"},
+                                                         {"splits", "[train=*]"},
+                                                         {"compression", "0"},
+                                                         {"output", yaml_string(output)}};
+  std::istringstream lines(options);
+  for (std::string line; std::getline(lines, line);) given.push_back(names_in(line));
+  return import_tensors(Options::of(kHdf5Settings, given), false);
+}
 
 const DataTool kHdf5Importer{"hdf5", "datasets from any HDF5 file", kHdf5Settings, import_hdf5};
 

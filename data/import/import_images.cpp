@@ -5,9 +5,11 @@
 #include <atomic>
 #include <cstring>
 #include <exception>
+#include <filesystem>
 #include <mutex>
 #include <optional>
 #include <thread>
+#include <utility>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -21,9 +23,11 @@
 #include "data/image/mask_listing.h"
 #include "data/image/masks.h"
 #include "data/image/square_image.h"
+#include "data/import/accounting.h"
 #include "data/import/labelled_images.h"
 #include "data/import/tools.h"
 #include "data/split.h"
+#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
@@ -69,6 +73,8 @@ constexpr Setting kImagesOwnSettings[] = {
      "do not train on the boxes that are marked as difficult"},
     {"test_fraction", SettingType::real, "0.1",
      "fraction of the images held out as the test split if the input has no split directories", "[0,1)"},
+    kSplitsSetting,
+    kKeepCaseSetting,
     {"seed", SettingType::integer, "1", "random seed of the test split", "[0,inf)"},
     {"channels", SettingType::text, "3", "number of channels; 3: RGB; 1: greyscale", "1|3"},
     {"dtype", SettingType::text, "auto",
@@ -134,6 +140,39 @@ std::vector<TensorSpec> stored_tensors(const SquareFormat& form) {
   return tensors;
 }
 
+/// Applies --splits, or checks that no directory of a training image is a held-out split. Drops repeated
+/// images.
+void settle_splits(ImageListing& listing, const Options& settings, SkippedInputs& skipped) {
+  std::vector<ListedImage> images;
+  std::vector<std::string> paths, identities;
+  std::vector<SplitKind> splits;
+  for (ListedSplit& split : listing.splits) {
+    for (ListedImage& image : std::exchange(split.images, {})) {
+      paths.push_back(image.path);
+      identities.push_back(
+          fmt::format("{} {} {} {}", file_identity(image.path), image.label, image.mask, image.annotation));
+      splits.push_back(split_kind(split.name));
+      images.push_back(std::move(image));
+    }
+  }
+  if (settings.given("splits")) splits = stated_splits(paths, settings, skipped);
+  const std::size_t root = std::filesystem::path(settings.text("input") + "/").parent_path().string().size();
+  for (std::size_t i = 0; i < paths.size() && !settings.given("splits"); ++i)
+    for (const auto& name :
+         std::filesystem::path(paths[i].substr(std::min(root, paths[i].size()))).parent_path())
+      if (splits[i] == SplitKind::train && split_kind(name.string()) > SplitKind::train &&
+          find_class(listing.class_names, name.string()) == listing.class_names.size())
+        throw unclear_split(paths[i], "suggests a held-out split, but would be training data");
+  skip_repeats(paths, identities, splits, skipped);
+  listing.splits.clear();
+  for (const SplitKind kind : {SplitKind::train, SplitKind::test, SplitKind::validation}) {
+    ListedSplit split{std::string(split_name(kind)), {}};
+    for (std::size_t i = 0; i < images.size(); ++i)
+      if (splits[i] == kind) split.images.push_back(std::move(images[i]));
+    if (kind == SplitKind::train || !split.images.empty()) listing.splits.push_back(std::move(split));
+  }
+}
+
 class ImagesImporter {
  public:
   ImagesImporter(const Options& settings, const ImageTargets& targets)
@@ -150,7 +189,7 @@ class ImagesImporter {
   Written run(ImageListing& listing);
 
  private:
-  void draw_test(ImageListing& listing) const;
+  void draw_test(ImageListing& listing, const std::vector<std::int32_t>& labels) const;
   void write_split(SetWriter& writer, const ListedSplit& split, bool measured);
   void survey_masks(const ImageListing& listing);
   Outcome load(const ListedImage& image, std::span<std::byte* const> into) const;
@@ -167,9 +206,7 @@ class ImagesImporter {
 };
 
 /// Both splits keep the order of names.
-void ImagesImporter::draw_test(ImageListing& listing) const {
-  std::vector<std::int32_t> labels;
-  for (const auto& image : listing.splits[0].images) labels.push_back(image.label);
+void ImagesImporter::draw_test(ImageListing& listing, const std::vector<std::int32_t>& labels) const {
   const auto held = stratified_holdout(labels, settings_.real("test_fraction"),
                                        static_cast<std::uint64_t>(settings_.integer("seed")));
   std::vector<ListedSplit> drawn{{"train", {}}, {"test", {}}};
@@ -246,22 +283,23 @@ void ImagesImporter::write_split(SetWriter& writer, const ListedSplit& split, bo
     const std::size_t count = std::min(batch, split.images.size() - first);
     in_parallel(count, settings_.integer("threads"),
                 [&](std::size_t i) { outcomes[i] = load(split.images[first + i], sample(i)); });
-    std::size_t kept = 0;
     for (std::size_t i = 0; i < count; ++i) {
-      if (!report(split.images[first + i].path, outcomes[i])) continue;
-      for (std::size_t tensor = 0; kept != i && tensor < tensors_.size(); ++tensor)
-        std::copy_n(sample(i)[tensor], tensors_[tensor].bytes(), sample(kept)[tensor]);
-      ++kept;
+      const std::string& path = split.images[first + i].path;
+      if (!report(path, outcomes[i])) continue;
+      const std::vector<std::byte*> starts = sample(i);
+      if (measured) (void)statistics_.add(starts[0], 1);
+      writer.append(1, std::vector<const std::byte*>(starts.begin(), starts.end()), path);
     }
-    if (measured) (void)statistics_.add(blocks[0].data(), static_cast<std::int64_t>(kept));
-    const std::vector<std::byte*> starts = sample(0);
-    writer.append(static_cast<std::int64_t>(kept),
-                  std::vector<const std::byte*>(starts.begin(), starts.end()));
   }
 }
 
 Written ImagesImporter::run(ImageListing& listing) {
-  if (!listing.has_splits && listing.splits.size() == 1) draw_test(listing);
+  SkippedInputs skipped;
+  if (!boxes_ || settings_.given("splits")) settle_splits(listing, settings_, skipped);
+  std::vector<std::int32_t> labels;
+  for (const ListedImage& image : listing.splits[0].images) labels.push_back(image.label);
+  if (labels_) require_plausible_classes(labels, listing.class_names, settings_);
+  if (!listing.has_splits && listing.splits.size() == 1) draw_test(listing, labels);
   SetWriter writer(settings_);
   if (!settings_.text("masks").empty()) survey_masks(listing);
   for (const auto& split : listing.splits) write_split(writer, split, &split == &listing.splits.front());
@@ -285,7 +323,7 @@ Written ImagesImporter::run(ImageListing& listing) {
   }
   writer.fact("background", settings_.text("background"));
   if (form_.fit != ImageFit::crop) writer.fact("fit", settings_.text("fit"));
-  return writer.finish();
+  return skipped.report(writer.finish());
 }
 
 Written import_images(const Options& settings) {

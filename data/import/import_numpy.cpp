@@ -11,6 +11,8 @@
 #include "core/error.h"
 #include "data/hdf5/numpy_hdf5.h"
 #include "data/image/image_tree.h"
+#include "data/import/accounting.h"
+#include "data/import/import_samples.h"
 #include "data/import/tools.h"
 #include "data/split_names.h"
 #include "data/tensor_names.h"
@@ -29,6 +31,8 @@ constexpr Setting kNumpyOwnSettings[] = {
      "fraction of the samples held out for validation: stratified by class, or the end of the first axis if "
      "there are no labels",
      "[0,1)"},
+    kSplitsSetting,
+    kKeepCaseSetting,
     {"seed", SettingType::integer, "1", "random seed of the validation split", "[0,inf)"},
     {"task", SettingType::text, "auto",
      "task type; classes: classification; numbers: regression; auto: classification for integer targets",
@@ -40,26 +44,67 @@ constexpr Setting kNumpyOwnSettings[] = {
 };
 constexpr auto kNumpySettings = with_output(kNumpyOwnSettings);
 
-std::vector<std::string> numpy_files(const std::vector<std::string>& patterns) {
+/// Follows links to directories, but enters none twice.
+void list_numpy_files(const fs::path& folder, std::set<std::string>& entered, std::vector<std::string>& files,
+                      SkippedInputs& skipped) {
+  if (!entered.insert(file_identity(folder)).second)
+    return skipped.add("link(s) to a directory that is read already", folder);
+  std::error_code failure;
+  const std::set<fs::path> entries(fs::directory_iterator(folder, failure), {});
+  if (failure)
+    throw Error(Fault::data, fmt::format("cannot list '{}': {}", folder.string(), failure.message()),
+                "check the permissions");
+  for (const fs::path& path : entries) {
+    const std::string name = without_compression_suffix(path.filename());
+    if (is_system_name(name)) {
+      skipped.add("hidden or system file(s)", path);
+    } else if (fs::is_directory(path, failure)) {
+      list_numpy_files(path, entered, files, skipped);
+    } else if (name.ends_with(".npy") || name.ends_with(".npz") || !fs::exists(path, failure)) {
+      files.push_back(path);
+    } else {
+      skipped.add("file(s) of other types", path);
+    }
+  }
+}
+
+std::vector<std::string> numpy_files(const std::vector<std::string>& patterns, SkippedInputs& skipped) {
   std::vector<std::string> files;
-  for (const std::string& path : expand_globs(patterns)) {
+  for (const std::string& path : input_files(patterns, skipped, GlobOrder::alphabetical)) {
     std::error_code ignored;
     if (!fs::is_directory(path, ignored)) {
       files.push_back(path);
       continue;
     }
     const auto before = std::ssize(files);
-    for (const auto& entry :
-         fs::recursive_directory_iterator(path, fs::directory_options::skip_permission_denied, ignored)) {
-      const std::string name = without_compression_suffix(entry.path().filename().string());
-      if (!name.starts_with('.') && (name.ends_with(".npy") || name.ends_with(".npz")))
-        files.push_back(entry.path().string());
-    }
+    std::set<std::string> entered;
+    list_numpy_files(path, entered, files, skipped);
     if (std::ssize(files) == before)
       throw Error(Fault::data, fmt::format("'{}' contains no .npy or .npz files", path), "check the path");
     std::sort(files.begin() + before, files.end());
   }
   return files;
+}
+
+/// A file's own name or directory gives its split, as in xtest.npy. The directories above it count too.
+std::vector<SplitKind> splits_of_arrays(const std::vector<std::string>& files, const Options& settings,
+                                        SkippedInputs& skipped) {
+  std::vector<std::string> paths, identities;
+  const auto is_held_out = [](const std::string& file) {
+    return parse_file_name(file).kind > SplitKind::train;
+  };
+  const bool others_train = std::ranges::any_of(files, is_held_out);
+  for (const std::string& file : files) {
+    const SplitKind own =
+        std::max(parse_file_name(file).kind, others_train ? SplitKind::train : SplitKind::none);
+    // Only the split of the name is kept: that of x.npy is train if it is beside x_test.npy.
+    paths.push_back(fs::path(file).parent_path() / fmt::format("{} file", split_name(own)));
+    identities.push_back(file_identity(file));
+  }
+  std::vector<SplitKind> splits =
+      settings.given("splits") ? stated_splits(files, settings, skipped) : splits_in_paths(paths, skipped);
+  skip_repeats(files, identities, splits, skipped);
+  return splits;
 }
 
 /// Tensor names by array name, as --tensors gives them.
@@ -96,13 +141,14 @@ class Renaming {
 };
 
 /// The arrays of `files` under their dataset names. A `role` overrides the tensor that file names indicate.
-std::vector<NumpyArray> named_arrays(const std::vector<std::string>& files, const std::string& role,
-                                     Renaming& renaming) {
-  const auto split_of = [](const std::string& path) { return parse_file_name(path).kind; };
-  const bool several_splits = std::ranges::adjacent_find(files, std::not_equal_to(), split_of) != files.end();
+std::vector<NumpyArray> named_arrays(std::span<const std::string> files, std::span<const SplitKind> splits,
+                                     const std::string& role, Renaming& renaming) {
+  const bool several_splits =
+      std::ranges::any_of(splits, [](SplitKind each) { return each > SplitKind::train; });
   std::vector<NumpyArray> all;
-  for (const std::string& path : files) {
-    const auto [split, tensor] = parse_file_name(path);
+  for (std::size_t i = 0; i < files.size(); ++i) {
+    if (splits[i] == SplitKind::none) continue;
+    const std::string &path = files[i], tensor = parse_file_name(path).tensor;
     std::vector<NumpyArray> arrays = list_numpy_arrays(path);
     for (NumpyArray& array : arrays) {
       const bool unnamed = array.name.empty() || (arrays.size() == 1 && array.name == "arr_0");
@@ -123,8 +169,7 @@ std::vector<NumpyArray> named_arrays(const std::vector<std::string>& files, cons
           (is_sample_name(array.name) || is_box_name(array.name) || is_labelled_flag_name(array.name)) &&
           parse_tensor_name(array.name).kind != SplitKind::none;
       if (several_splits && !has_split && array.name.find('/') == std::string::npos)
-        array.name =
-            fmt::format("{}/{}", split_name(split == SplitKind::none ? SplitKind::train : split), array.name);
+        array.name = fmt::format("{}/{}", split_name(splits[i]), array.name);
       all.push_back(std::move(array));
     }
   }
@@ -133,18 +178,15 @@ std::vector<NumpyArray> named_arrays(const std::vector<std::string>& files, cons
 
 /// The scalar settings for the HDF5 importer, with `copy` as its input.
 Options hdf5_settings(const Options& settings, const std::string& copy) {
-  const auto quote = [](const std::string& text) {
-    std::string yaml = "'";
-    for (const char c : text) yaml.append(c == '\'' ? 2 : 1, c);
-    return yaml + "'";
-  };
-  std::vector<std::pair<std::string, std::string>> given{{"input", quote(copy)}};
+  std::vector<std::pair<std::string, std::string>> given{{"input", yaml_string(copy)}};
   for (const Setting& setting : kNumpySettings) {
     const std::string_view key = setting.key;
     if (!settings.given(key)) continue;
+    if (setting.type == SettingType::boolean)
+      given.emplace_back(key, settings.boolean(key) ? "true" : "false");
     if (setting.type == SettingType::integer) given.emplace_back(key, std::to_string(settings.integer(key)));
     if (setting.type == SettingType::real) given.emplace_back(key, fmt::format("{}", settings.real(key)));
-    if (setting.type == SettingType::text) given.emplace_back(key, quote(settings.text(key)));
+    if (setting.type == SettingType::text) given.emplace_back(key, yaml_string(settings.text(key)));
   }
   return Options::of(kHdf5Importer.settings, given);
 }
@@ -168,14 +210,20 @@ std::string scratch_folder(const std::string& output) {
 }
 
 Written import_numpy(const Options& settings) {
-  const std::vector<std::string> labels = numpy_files(settings.texts("labels"));
-  std::vector<std::string> files = numpy_files(settings.texts("input"));
+  SkippedInputs skipped;
+  const std::vector<std::string> labels = numpy_files(settings.texts("labels"), skipped);
+  std::vector<std::string> files = numpy_files(settings.texts("input"), skipped);
   std::erase_if(files, [&](const std::string& path) { return std::ranges::count(labels, path) > 0; });
   if (files.empty())
     throw Error(Fault::config, "no input file was given", "pass .npy or .npz files with --input");
   Renaming renaming(settings.texts("tensors"));
-  std::vector<NumpyArray> arrays = named_arrays(files, labels.empty() ? "" : "x", renaming);
-  for (NumpyArray& array : named_arrays(labels, "y", renaming)) arrays.push_back(std::move(array));
+  std::vector<std::string> all = files;
+  all.insert(all.end(), labels.begin(), labels.end());
+  const std::vector<SplitKind> splits = splits_of_arrays(all, settings, skipped);
+  std::vector<NumpyArray> arrays =
+      named_arrays(files, std::span(splits).first(files.size()), labels.empty() ? "" : "x", renaming);
+  for (NumpyArray& array : named_arrays(labels, std::span(splits).last(labels.size()), "y", renaming))
+    arrays.push_back(std::move(array));
   renaming.check_all_found();
 
   const NumpyCopy copy(arrays, scratch_folder(settings.text("output")));
@@ -187,13 +235,13 @@ Written import_numpy(const Options& settings) {
     return message;
   };
   try {
-    Written written = kHdf5Importer.run(hdf5_settings(settings, copy.path()));
+    Written written = import_samples(hdf5_settings(settings, copy.path()), false);
     std::ranges::transform(written.notes, written.notes.begin(), with_input_names);
     for (auto& [name, origin] : written.origins) origin = with_input_names(origin);
     written.notes.insert(written.notes.end(), copy.notes().begin(), copy.notes().end());
     if (files.size() > 1)
       for (std::string& note : source_notes(arrays)) written.notes.push_back(std::move(note));
-    return written;
+    return skipped.report(written);
   } catch (const Error& error) {
     throw Error(error.fault(), with_input_names(error.what()), with_input_names(error.hint()));
   }

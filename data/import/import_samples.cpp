@@ -8,18 +8,22 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
+#include "data/import/accounting.h"
 #include "data/loader/assemble.h"
 #include "data/loader/loader.h"
 #include "data/schema/boxes/box_targets.h"
 #include "data/schema/boxes/labelled_share.h"
+#include "data/schema/files/contents_hint.h"
 #include "data/schema/scales.h"
 #include "data/schema/split_location.h"
 #include "data/schema/split_tensors.h"
 #include "data/schema/statistics.h"
+#include "data/schema/tensor_access.h"
 #include "data/schema/time_series.h"
 #include "data/split.h"
 #include "data/split_names.h"
 #include "data/tensor_names.h"
+#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
@@ -27,8 +31,8 @@ namespace {
 constexpr std::size_t kCopiedBytes = 8 << 20;  ///< copied at a time
 /// What the stored numbers mean, which copying does not change.
 constexpr const char* kFactsOfSamples[] = {
-    "class_names", "channel_names",    "tokenizer",        "table", "background",
-    "target_mean", "target_deviation", "normalise_target", "fit"};
+    "class_names",      "channel_names",    "tokenizer", "table",   "background",    "target_mean",
+    "target_deviation", "normalise_target", "fit",       "sources", "source_options"};
 
 /// Importer settings in the words of section "data".
 Options reading_settings(const Options& settings) {
@@ -63,7 +67,8 @@ std::vector<std::byte> extract_labelled_flags(std::vector<std::byte>& targets, c
 
 class SplitCopier {
  public:
-  SplitCopier(SetWriter& writer, const Dataset& trained) : writer_(writer) {
+  SplitCopier(SetWriter& writer, const Dataset& trained, bool keeps_origins)
+      : writer_(writer), keeps_origins_(keeps_origins) {
     std::vector<std::string> names;
     for (const auto& tensor : trained.sample()) names.push_back(tensor.name);
     const int input = find_input(names);
@@ -97,6 +102,7 @@ class SplitCopier {
   void write_facts(const Dataset& trained) const {
     writer_.fact("mean", statistics_->mean());
     writer_.fact("deviation", statistics_->deviation());
+    writer_.note(statistics_->noise_note());
     const auto tensors = trained.sample();
     writer_.fact("mean_of", tensors[input_].name);
     if (guessed_) {
@@ -135,10 +141,18 @@ class SplitCopier {
                               set.where(samples.front()), count),
                   "replace missing values before importing");
     }
-    writer_.append(count, pointers);
+    const std::string split = set.fact(kSplitName), group = split == "/" ? "" : ":/" + split;
+    for (const std::int64_t sample : samples) {
+      const FileRange& file =
+          *std::prev(std::ranges::upper_bound(set.files(), sample, {}, &FileRange::first));
+      writer_.append(1, pointers, keeps_origins_ ? file.path + group : "", sample - file.first);
+      for (std::size_t i = 0; i < pointers.size(); ++i)
+        pointers[i] += i < blocks.size() ? set.sample()[i].bytes() : 1;
+    }
   }
 
   SetWriter& writer_;
+  bool keeps_origins_;
   bool guessed_ = false;  ///< nothing tells which tensor is the input
   std::size_t input_ = 0;
   std::optional<ChannelStatistics> statistics_;  ///< of the input
@@ -154,8 +168,9 @@ std::vector<bool> draw(const Dataset& set, const Options& settings) {
     const std::int64_t wanted = std::llround(fraction * static_cast<double>(set.size()));
     return tail_holdout(set.size(), std::min(wanted, set.size() - 1));
   }
-  return stratified_holdout(labels_of(set, target), fraction,
-                            static_cast<std::uint64_t>(settings.integer("seed")));
+  const std::vector<std::int32_t> classes = labels_of(set, target);
+  require_plausible_classes(classes, names_of_classes(set, set.classes()), settings);
+  return stratified_holdout(classes, fraction, static_cast<std::uint64_t>(settings.integer("seed")));
 }
 
 std::vector<bool> starts_in_split(const std::vector<std::string>& files, const std::string& split) {
@@ -167,6 +182,49 @@ std::vector<bool> starts_in_split(const std::vector<std::string>& files, const s
 std::string written_name(const std::string& split) {
   const SplitKind kind = split_kind(split);
   return split == "/" ? "train" : kind == SplitKind::none ? split : std::string(split_name(kind));
+}
+
+/// A split of the output, and the split of some files that it is read from.
+struct PlannedSplit {
+  std::string name, stored;
+  std::vector<std::string> files;
+};
+
+/// The first is the training split. Files that have only one split get that of their path instead.
+std::vector<PlannedSplit> plan_splits(const Options& settings, SkippedInputs& skipped, std::string& note) {
+  const std::vector<std::string> paths = input_files(settings.texts("input"), skipped);
+  const std::vector<std::string> stored = splits_of_files(paths);
+  const ChosenSplit training = choose_training_split(paths, "train");
+  std::vector<SplitKind> kinds(paths.size(), SplitKind::train);
+  const auto trains = [&](const std::string& path) { return has_split({path}, training.name); };
+  // Files with several splits may be named after them, so only those with training data count.
+  if (settings.given("splits")) {
+    kinds = stated_splits(paths, settings, skipped);
+  } else if (stored.size() == 1 || std::ranges::all_of(paths, trains)) {
+    kinds = splits_in_paths(paths, skipped);
+  }
+  std::vector<std::string> identities;
+  std::ranges::transform(paths, std::back_inserter(identities), file_identity);
+  skip_repeats(paths, identities, kinds, skipped);
+  std::vector<PlannedSplit> plan;
+  for (const SplitKind kind : {SplitKind::train, SplitKind::validation, SplitKind::test}) {
+    PlannedSplit source{std::string(split_name(kind)), training.name, {}};
+    for (std::size_t i = 0; i < paths.size(); ++i)
+      if (kinds[i] == kind) source.files.push_back(paths[i]);
+    if (kind != SplitKind::train && !source.files.empty() && stored.size() > 1)
+      throw unclear_split(source.files.front(), "is held out, but the files have splits of their own");
+    if (kind == SplitKind::train || !source.files.empty()) plan.push_back(source);
+  }
+  if (plan.size() == 1 && !settings.given("splits")) note = training.note;
+  for (const std::string& split : stored) {
+    if (split == training.name) continue;
+    if (written_name(split) != "train") {
+      plan.push_back({written_name(split), split, plan[0].files});
+    } else if (split_kind(split) != split_kind(training.name)) {
+      skipped.add("group(s) beside the splits", split);
+    }
+  }
+  return plan;
 }
 
 }  // namespace
@@ -190,36 +248,45 @@ std::vector<std::int32_t> labels_of(const Dataset& dataset, int target) {
   return labels;
 }
 
-Written import_samples(const Options& settings) {
-  const std::vector<std::string> files = expand_globs(settings.texts("input"), GlobOrder::natural);
-  const ChosenSplit training = choose_training_split(files, "train");
-  ReadingOptions how{.settings = reading_settings(settings),
-                     .note = training.note,
-                     // Each sequential reader keeps a block, so many files share a cache instead.
-                     .import_output = files.size() == 1 ? settings.text("output") : ""};
+Written import_samples(const Options& settings, bool keeps_origins) try {
+  SkippedInputs skipped;
+  ReadingOptions how{.settings = reading_settings(settings)};
+  const std::vector<PlannedSplit> plan = plan_splits(settings, skipped, how.note);
+  const PlannedSplit& training = plan.front();
+  // Each sequential reader keeps a block, so many files share a cache instead.
+  if (training.files.size() == 1 && plan.back().files.size() == 1)
+    how.import_output = settings.text("output");
   if (const std::string task = settings.text("task"); task != "auto")
     how.targets = task == "classes" ? Targets::classes : Targets::numbers;
-  const auto trained = open_samples(files, training.name, how);
+  auto trained = open_samples(training.files, training.stored, how);
+  std::vector<std::string> notes;
+  const std::vector<std::string> names = names_of_classes(*trained, trained->classes());
+  if (const auto merged = merged_classes(names, settings.boolean("keep_case"), notes); merged != names) {
+    how.class_names = merged;
+    trained = open_samples(training.files, training.stored, how);
+  }
+  notes.insert(notes.end(), trained->notes().begin(), trained->notes().end());
   SetWriter writer(settings);
-  SplitCopier copier(writer, *trained);
+  SplitCopier copier(writer, *trained, keeps_origins);
   const auto held = draw(*trained, settings);
-  const auto starts = starts_in_split(files, training.name);
+  const auto starts = starts_in_split(training.files, training.stored);
   copier.copy("train", *trained, starts, held, false, true);
   if (std::ranges::find(held, true) != held.end())
     copier.copy("validation", *trained, starts, held, true, false);
-  for (const auto& note : trained->notes()) writer.note(note);
+  for (const auto& note : notes) writer.note(note);
   how.trained = trained.get();
-  for (const auto& split : splits_of_files(files)) {
-    if (split == training.name || written_name(split) == "train") continue;
-    const auto set = open_samples(files, split, how);
-    copier.copy(written_name(split), *set, starts_in_split(files, split),
+  for (const PlannedSplit& split : std::span(plan).subspan(1)) {
+    const auto set = open_samples(split.files, split.stored, how);
+    copier.copy(split.name, *set, starts_in_split(split.files, split.stored),
                 std::vector<bool>(static_cast<std::size_t>(set->size())), false, false);
   }
   copier.write_facts(*trained);
   Written written = writer.finish();
   for (const TensorSpec& tensor : trained->sample())
     written.origins[tensor.name] = trained->fact(kOriginPrefix + tensor.name);
-  return written;
+  return skipped.report(written);
+} catch (const Error& error) {
+  throw with_contents(error, settings.texts("input"));
 }
 
 }  // namespace lockstep::data

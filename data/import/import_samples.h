@@ -11,7 +11,13 @@
 namespace lockstep::data {
 
 /// Writes the input and target of every split, found by their usual names. Takes the importer's settings.
-[[nodiscard]] Written import_samples(const Options& settings);
+/// `keeps_origins` is false if the input is a temporary copy.
+[[nodiscard]] Written import_samples(const Options& settings, bool keeps_origins);
+
+/// Gathers one tensor from other files as an earlier import did, into the split "train" of `output`.
+/// `mapping` is a line of that import's attribute "sources", and `options` is its attribute "source_options".
+[[nodiscard]] Written repeat_import(const std::vector<std::string>& files, const std::string& mapping,
+                                    const std::string& options, const std::string& output);
 
 /// Index of the model input, found by name or as the only tensor other than the target; -1 if unknown.
 [[nodiscard]] int find_input(std::span<const std::string> names);

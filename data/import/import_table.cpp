@@ -9,6 +9,7 @@
 #include "core/error.h"
 #include "core/random.h"
 #include "core/system/path_text.h"
+#include "data/import/accounting.h"
 #include "data/import/tools.h"
 #include "data/table/encoder.h"
 
@@ -27,6 +28,7 @@ constexpr Setting kTableOwnSettings[] = {
      "task type; classes: classification; numbers: regression; auto: classification if the target is text or "
      "has few distinct integers",
      "auto|classes|numbers"},
+    kKeepCaseSetting,
     {"columns", SettingType::texts, "[]", "feature columns; empty: all numeric and categorical columns"},
     {"leave_out", SettingType::texts, "[]", "columns to exclude from the features"},
     {"categories", SettingType::texts, "[]",
@@ -59,7 +61,8 @@ TableColumnOptions wishes_of(const Options& settings) {
           .columns = settings.texts("columns"),
           .leave_out = settings.texts("leave_out"),
           .categories = settings.texts("categories"),
-          .most_categories = settings.integer("most_categories")};
+          .most_categories = settings.integer("most_categories"),
+          .keeps_case = settings.boolean("keep_case")};
 }
 
 /// Writes the rows of a table as samples.
@@ -155,6 +158,9 @@ Written import_table(const Options& settings) {
       survey_table(settings.text("input"), table_format_of(settings), {wishes.target}, trains, wishes.target);
   std::vector<std::string> notes;
   const TableSchema schema = infer_table_schema(survey, wishes, notes);
+  if (schema.classifies())
+    require_plausible_classes(survey.columns[survey.column_index(wishes.target)].cells,
+                              std::ssize(schema.target.words), schema.target.words, settings);
   SetWriter writer(settings);
   for (const std::string& note : notes) writer.note(note);
   note_totals(writer, survey);

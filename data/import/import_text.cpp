@@ -8,6 +8,7 @@
 #include "core/error.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/hdf5_file.h"
+#include "data/import/accounting.h"
 #include "data/import/tools.h"
 #include "data/io/utf8.h"
 #include "data/text/text_writer.h"
@@ -61,8 +62,9 @@ struct Text {
 };
 
 /// Reads the files that `key` names and marks their characters, by code point, when there is room for them.
-Text survey_text(const Options& settings, const char* key, std::vector<bool>& characters) {
-  Text found{expand_globs(settings.texts(key)), 0, false, {}};
+Text survey_text(const Options& settings, const char* key, std::vector<bool>& characters,
+                 SkippedInputs& skipped) {
+  Text found{input_files(settings.texts(key), skipped, GlobOrder::alphabetical), 0, false, {}};
   TextReader reader(found.paths, text_format_of(settings));
   std::string text;
   for (std::size_t seen = 0; reader.read(text);) {
@@ -150,8 +152,9 @@ Written import_text(const Options& settings) {
   }
   auto tokenizer = kind == "gpt2" ? gpt2(settings) : byte_tokenizer();
   std::vector<bool> characters(kind == "characters" ? 0x110000 : 0);
-  const Text input = survey_text(settings, "input", characters);
-  const Text held_back = survey_text(settings, "validation", characters);
+  SkippedInputs skipped;
+  const Text input = survey_text(settings, "input", characters, skipped);
+  const Text held_back = survey_text(settings, "validation", characters, skipped);
   if (held_back.bytes == 0 && !settings.texts("validation").empty()) {
     throw Error(Fault::data, "the validation text is empty",
                 "set validation to another file, or omit it to hold out the end of the input");
@@ -164,7 +167,7 @@ Written import_text(const Options& settings) {
   if (input.documents || held_back.documents) note_documents(writer, *tokenizer, documents);
   writer.fact("classes", tokenizer->vocabulary_size());
   writer.fact("tokenizer", tokenizer->to_text());
-  return writer.finish();
+  return skipped.report(writer.finish());
 }
 
 }  // namespace

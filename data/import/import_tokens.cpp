@@ -8,6 +8,7 @@
 #include "core/system/path_text.h"
 #include "data/hdf5/file_notes.h"
 #include "data/hdf5/hdf5_file.h"
+#include "data/import/accounting.h"
 #include "data/import/tools.h"
 #include "data/text/token_file.h"
 #include "data/text/tokenizer.h"
@@ -87,8 +88,9 @@ Written import_tokens(const Options& settings) {
     throw Error(Fault::config, "the gpt2 tokenizer needs both encoder.json and vocab.bpe",
                 "set encoder to encoder.json and vocabulary to vocab.bpe, or neither");
   }
-  const auto train = expand_globs(settings.texts("train"));
-  const auto validation = expand_globs(settings.texts("validation"));
+  SkippedInputs skipped;
+  const auto train = input_files(settings.texts("train"), skipped, GlobOrder::alphabetical);
+  const auto validation = input_files(settings.texts("validation"), skipped, GlobOrder::alphabetical);
   FileNotes notes;
   auto all = train;
   for (const auto& path : validation) {
@@ -109,7 +111,7 @@ Written import_tokens(const Options& settings) {
     writer.fact("tokenizer",
                 gpt2_tokenizer(settings.text("encoder"), settings.text("vocabulary"))->to_text());
   }
-  return writer.finish();
+  return skipped.report(writer.finish());
 }
 
 }  // namespace

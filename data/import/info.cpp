@@ -135,6 +135,10 @@ class Description {
       for (const auto& filter : storage.filters) filters += ", " + filter.name;
       line(depth, fmt::format("{}  {} {}, {}{}, {} stored", name, storage.type, storage.shape.text(),
                               layout_text(storage), filters, bytes_text(storage.stored_bytes)));
+      for (const std::string& member : array.members()) {
+        const Hdf5Storage own = array.member(member).storage();
+        line(depth + 1, fmt::format("{}/{}  member, {} {}", name, member, own.type, own.shape.text()));
+      }
       attributes(path, depth + 1);
       const bool placeholder = file_.attribute_shown(path, "NAME").starts_with("This is a netCDF dimension");
       if (const auto gap = array.find_gap(); gap && !placeholder) line(depth + 1, gap->text());

@@ -9,7 +9,7 @@
 #include "data/loader/loader.h"
 #include "data/loader/read_summary.h"
 #include "data/schema/boxes/labelled_share.h"
-#include "data/schema/files/import_hint.h"
+#include "data/schema/files/contents_hint.h"
 #include "data/schema/split_location.h"
 
 namespace lockstep::data {
@@ -18,8 +18,6 @@ std::string describe_reading(const std::string& path) {
   std::set<std::string> notes;
   const Options settings = Options::of(loader_settings());
   const auto file = Hdf5File::open(path);
-  const ImportHint hint = import_hint({path});
-  if (hint.is_certain) return "to train on it, import it\n  hint: " + hint.text + "\n";
   for (const auto& split : splits_of(file)) {
     if (!holds_samples(file, split)) continue;
     try {
@@ -35,8 +33,9 @@ std::string describe_reading(const std::string& path) {
     }
   }
   for (const auto& note : notes) out << "  note: " << note << '\n';
-  if (!hint.text.empty()) out << "  hint: " << hint.text << '\n';
-  return out.str().empty() ? "" : "as loaded for training\n" + out.str();
+  const std::string hint = contents_hint(path);
+  return (out.str().empty() ? "" : "as loaded for training\n" + out.str()) +
+         (hint.empty() ? "" : "hint: " + hint + "\n");
 }
 
 std::string describe_import(const Written& written) {

@@ -2,11 +2,15 @@
 
 #include <cstring>
 
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
 #include "core/error.h"
 #include "core/json_text.h"
 #include "data/boxes.h"
 #include "data/grid.h"
 #include "data/loader/assemble.h"
+#include "data/loader/read_summary.h"
 #include "data/schema/scales.h"
 #include "data/schema/statistics.h"
 
@@ -16,20 +20,12 @@ namespace {
 using Json = nlohmann::json;
 
 /// Facts that inputs are read by, or that answers are told with.
-constexpr const char* kFacts[] = {"class_names",
-                                  "channel_names",
-                                  "mean",
-                                  "deviation",
-                                  "tokenizer",
-                                  "table",
-                                  "ignore_label",
-                                  "target_mean",
-                                  "target_deviation",
-                                  "normalise_target",
-                                  "background",
-                                  "first_label",
-                                  "time_step_s",
-                                  "fit"};
+constexpr const char* kFacts[] = {"class_names",      "channel_names", "mean",
+                                  "deviation",        "tokenizer",     "table",
+                                  "ignore_label",     "target_mean",   "target_deviation",
+                                  "normalise_target", "background",    "first_label",
+                                  "time_step_s",      "fit",           "sources",
+                                  "source_options"};
 
 Json json_of(const TensorSpec& tensor) {
   Json stored{{"name", tensor.name},
@@ -63,9 +59,16 @@ SampleSchema::SampleSchema(const Dataset& trained, const Options& settings)
   for (const char* key : kFacts)
     if (const std::string text = trained.fact(key); !text.empty()) facts_[key] = text;
   facts_[kLoaderVersion] = "2";
-  facts_[kStatisticsRule] = settings.text(kStatisticsRule);
-  if (const Glimpse glimpse = is_text() ? Glimpse{} : glimpse_of(trained, input_); glimpse.samples > 0)
+  facts_[kStatisticsSource] = "from the training";
+  const std::string rule = settings.text(kStatisticsRule);
+  facts_[kStatisticsRule] = rule == "auto" ? kCompleteStatistics : rule;
+  const std::int64_t channels = is_text() ? 1 : columns_or_channels(input(), settings);
+  if (const Glimpse glimpse = is_text() ? Glimpse{} : glimpse_of(trained, input_, channels);
+      glimpse.samples > 0) {
     facts_[kLargestInput] = std::to_string(glimpse.most);
+    facts_["input_mean"] = fmt::format("{}", fmt::join(glimpse.mean, ", "));
+    facts_["input_variance"] = fmt::format("{}", fmt::join(glimpse.variance, ", "));
+  }
   if (!trained.files().empty()) files_ = {{trained.files().front().path, 0, size_}};
 }
 
@@ -127,6 +130,7 @@ std::string SampleSchema::fact(std::string_view key) const {
 std::string SampleSchema::where(std::int64_t index) const {
   if (!asked_) return "sample " + std::to_string(index);
   const Origin origin = asked_->origin(index);
+  if (!origin.name.empty()) return "'" + origin.name + "'";
   if (origin.number < 0) return "'" + origin.file + "'";
   return "'" + origin.file + "', " + std::string(asked_->numbered_by()) + " " + std::to_string(origin.number);
 }

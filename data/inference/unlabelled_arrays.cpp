@@ -3,7 +3,10 @@
 // coarsens as in its training.
 #include <algorithm>
 #include <cmath>
+#include <filesystem>
 #include <limits>
+#include <optional>
+#include <sstream>
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
@@ -11,14 +14,19 @@
 
 #include "core/error.h"
 #include "data/elements.h"
+#include "data/hdf5/origins.h"
 #include "data/image/image_depth.h"
+#include "data/image/image_tree.h"
+#include "data/import/import_samples.h"
 #include "data/inference/sample_schema.h"
 #include "data/inference/unlabelled_samples.h"
+#include "data/io/numpy_array.h"
+#include "data/io/partial_file.h"
 #include "data/loader/assemble.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
-#include "data/schema/files/import_hint.h"
+#include "data/schema/files/contents_hint.h"
 #include "data/schema/hdf5_samples.h"
 #include "data/schema/layout.h"
 #include "data/schema/read_inputs.h"
@@ -93,6 +101,26 @@ double largest_value(const StoredTensor& tensor) {
   return largest;
 }
 
+/// The line of the fact "sources" that the model's input was imported with; empty if there is none.
+std::string input_mapping(const SampleSchema& known) {
+  std::istringstream lines(known.fact("sources"));
+  for (std::string line; std::getline(lines, line);)
+    if (line.starts_with(known.input().name + "=")) return line;
+  return {};
+}
+
+/// Whether the file is like those that the training data was imported from, and not like the result.
+bool is_like_source(const std::string& path, const std::string& mapping) {
+  if (mapping.empty() || is_numpy_file(path)) return false;
+  const Hdf5File file = Hdf5File::open(path);
+  if (file.attribute("/", "format") == "lockstep data set 1") return false;
+  if (!holds_samples(file, "/") && mapping.find_first_of("*+") != std::string::npos) return true;
+  std::istringstream sources(mapping.substr(mapping.find('=') + 1));
+  for (std::string source; std::getline(sources, source, '+');)
+    if (file.has_dataset(source) || file.has_dataset(source.substr(0, source.rfind('/')) + "/")) return true;
+  return false;
+}
+
 class Arrays final : public UnlabelledSamples {
  public:
   Arrays(const std::vector<std::string>& paths, const SampleSchema& known, const UnlabelledOptions& form)
@@ -100,17 +128,25 @@ class Arrays final : public UnlabelledSamples {
         columns_{known.files().front().path, known.fact("table")},
         factor_(std::max<std::int64_t>(1, form.settings.integer("downsample"))),
         cache_(cache_bytes_of(form.settings)) {
+    const std::string mapping = input_mapping(known);
+    if (is_like_source(paths.front(), mapping)) {
+      gather(paths, mapping, known, form);
+      return;
+    }
     for (const std::string& path : paths) try {
         open(path, known, form);
+        if (!mapping.empty() && parts_.size() == 1 && parts_[0].origins.empty())
+          notes_.push_back(fmt::format(
+              "the training data was imported with {}; check that '{}' has the same columns", mapping, path));
       } catch (const Error& error) {
-        throw with_import_hint(error, {path}, {asked_.name, ""});
+        throw with_contents(error, {path});
       }
   }
 
   [[nodiscard]] std::int64_t size() const noexcept override { return size_; }
   [[nodiscard]] Origin origin(std::int64_t index) const override {
     const Part& part = part_of(index);
-    return {.file = part.path, .number = index - part.first};
+    return {.file = part.path, .number = index - part.first, .name = part.origins.text(index - part.first)};
   }
   [[nodiscard]] std::string_view numbered_by() const noexcept override { return "sample"; }
   [[nodiscard]] std::vector<std::string> notes() const override { return notes_; }
@@ -148,7 +184,26 @@ class Arrays final : public UnlabelledSamples {
     std::int64_t first = 0;
     bool coarse = false;
     double factor = 1;  ///< see factor_to_training()
+    SampleOrigins origins = {};
   };
+
+  /// Runs the importer, so that the samples are exactly those of an import.
+  void gather(const std::vector<std::string>& paths, const std::string& mapping, const SampleSchema& known,
+              UnlabelledOptions form) {
+    const std::string name = paths.size() == 1 ? paths.front() : fmt::format("{} files", paths.size());
+    std::error_code unknown;
+    const std::string copy =
+        gathered_.emplace(std::filesystem::temp_directory_path(unknown) / "lockstep-inputs").temporary_path();
+    notes_.push_back(fmt::format("reading {}, as the import of the training data did", mapping));
+    try {
+      std::ranges::move(repeat_import(paths, mapping, known.fact("source_options"), copy).notes,
+                        std::back_inserter(notes_));
+    } catch (const Error& error) {
+      throw Error(error.fault(), error.what(), notes_.front() + "; " + error.hint());
+    }
+    form.split = "train";
+    open(copy, known, form, name);
+  }
 
   [[nodiscard]] const Part& part_of(std::int64_t index) const {
     const auto behind = std::ranges::upper_bound(parts_, index, {}, &Part::first);
@@ -212,15 +267,27 @@ class Arrays final : public UnlabelledSamples {
     return factor;
   }
 
-  void open(const std::string& path, const SampleSchema& known, const UnlabelledOptions& form) {
+  void open(const std::string& path, const SampleSchema& known, const UnlabelledOptions& form,
+            const std::string& gathered_from = {}) {
     const Hdf5File file = Hdf5File::open(path);
-    const ChosenSplit split = choose_evaluation_split({path}, form.split, "/");
-    const SplitLocation place =
-        find_split(file, split.name).value_or(SplitLocation{.group = "/", .tensors = {}});
+    const std::string trained = form.settings.text("split");
+    const bool has_others = has_split({path}, trained) && splits_of(file).size() > 1;
+    const ChosenSplit split = choose_evaluation_split({path}, form.split, has_others ? trained : "/");
+    const auto found =
+        locate_tensors(file, asked_.name.starts_with('/') ? "/" : split.name, {asked_.name, ""});
+    if (!found && splits_of(file).size() > 1)
+      throw Error(
+          Fault::data,
+          fmt::format("'{}' has no split '{}', but {}", path, split.name, abbreviated_list(splits_of(file))),
+          "select one with --set eval.split=NAME");
+    const SplitLocation place = found.value_or(SplitLocation{.group = "/", .tensors = {}});
+    require_same_sources({path, file.attribute_shown("/", "sources")},
+                         {"the training data", input_mapping(known)});
     require_same_columns({path, SplitPart{file, place.group, {}, {}, {}}.fact("table")}, columns_);
     const int sample_axes = static_cast<int>(form.settings.integer("sample_axes"));
     auto tensors = open_tensors(file, place, {asked_.name, "", sample_axes}, cache_).tensors;
     StoredTensor tensor = std::move(tensors[choose(tensors, path)]);
+    if (!gathered_from.empty()) tensor.where = "'" + gathered_from + "'";
     require_same_depth(path, tensor.spec, file.attribute("/", "background").has_value(), known);
     require_written({&tensor, 1}, form.settings);
     read_grid(tensor, sample_axes);
@@ -248,16 +315,22 @@ class Arrays final : public UnlabelledSamples {
     const double factor = match_range(tensor, known, form.settings);
     for (std::string& note : std::exchange(tensor.notes, {}))
       if (std::ranges::find(notes_, note) == notes_.end()) notes_.push_back(std::move(note));
-    if (split.name != "/" && (sample_axes > 0 || parts_.empty()))
+    if (split.name != "/" && gathered_from.empty() && (sample_axes > 0 || parts_.empty()))
       notes_.push_back(fmt::format("'{}': reading split '{}'", path, split.name));
     const std::int64_t rows = tensor.rows;
-    parts_.push_back({path, std::move(tensor), size_, coarse, factor});
+    parts_.push_back({gathered_from.empty() ? path : gathered_from,
+                      std::move(tensor),
+                      size_,
+                      coarse,
+                      factor,
+                      {file, place.group}});
     size_ += rows;
   }
 
   TensorSpec asked_;
   FileMetadata columns_;
   std::int64_t factor_;
+  std::optional<PartialFile> gathered_;
   BlockCache cache_;
   std::vector<Part> parts_;
   std::int64_t size_ = 0;

@@ -20,6 +20,7 @@ class SampleSchema;
 struct Origin {
   std::string file;
   std::int64_t number = -1;  ///< position in the file (see numbered_by()); -1: the file is the sample
+  std::string name = {};     ///< SampleOrigins::text(), if the sample has been imported or gathered
 };
 
 class UnlabelledSamples {

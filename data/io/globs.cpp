@@ -1,5 +1,7 @@
 // The files that a user names, one by one or by patterns.
 #include <algorithm>
+#include <array>
+#include <cerrno>
 #include <filesystem>
 #include <utility>
 
@@ -9,17 +11,29 @@
 
 #include "core/error.h"
 #include "data/io/globs.h"
+#include "data/numbers.h"
 
 namespace lockstep::data {
 namespace {
+
+thread_local std::string unreadable_directory;  // glob() passes no context to its callback
+
+int stop_if_unreadable(const char* directory, int reason) {
+  unreadable_directory = directory;
+  return static_cast<int>(reason == EACCES && !is_system_name(std::filesystem::path(directory).filename()));
+}
 
 std::vector<std::string> expand(const std::string& pattern) {
   std::error_code unknown;  // opening it tells
   if (std::filesystem::exists(pattern, unknown)) return {pattern};
   glob_t matches{};
-  const int status = ::glob(pattern.c_str(), GLOB_TILDE, nullptr, &matches);
+  const int status = ::glob(pattern.c_str(), GLOB_TILDE, stop_if_unreadable, &matches);
   std::vector<std::string> paths(matches.gl_pathv, matches.gl_pathv + (status == 0 ? matches.gl_pathc : 0));
   ::globfree(&matches);
+  if (status == GLOB_ABORTED)
+    throw Error(Fault::data,
+                fmt::format("cannot list '{}' for the pattern '{}'", unreadable_directory, pattern),
+                "get permission to read it, or use a pattern that leaves it out");
   if (paths.empty()) {
     throw Error(
         Fault::data, fmt::format("there is no file '{}'", pattern),
@@ -47,6 +61,14 @@ std::string with_padded_numbers(const std::string& path) {
 }
 
 }  // namespace
+
+bool is_system_name(const std::string& name) {
+  constexpr std::array<std::string_view, 11> kNames{
+      "__macosx",   "__pycache__", "thumbs.db", "desktop.ini", "$recycle.bin", "system volume information",
+      "lost+found", "@eadir",      "@recycle",  "#recycle",    "#snapshot"};
+  return (name.starts_with('.') && name != "." && name != "..") ||
+         std::ranges::count(kNames, to_lower_ascii(name)) > 0;
+}
 
 void sort_naturally(std::vector<std::string>& paths) {
   std::vector<std::pair<std::string, std::string>> keyed;

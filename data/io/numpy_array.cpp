@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstring>
+#include <filesystem>
 #include <memory>
 #include <utility>
 
@@ -9,6 +10,7 @@
 
 #include "core/error.h"
 #include "core/system/input_file.h"
+#include "data/io/globs.h"
 #include "data/io/utf8.h"
 #include "data/io/zip_archive.h"
 
@@ -163,7 +165,9 @@ std::vector<NumpyArray> list_numpy_arrays(const std::string& path) {
   std::vector<NumpyArray> arrays;
   const ZipArchive archive(path);
   for (const ZipMember& member : archive.members()) {
-    if (!member.name.ends_with(".npy") || member.name.starts_with("__MACOSX/")) continue;
+    if (!member.name.ends_with(".npy") ||
+        std::ranges::any_of(std::filesystem::path(member.name), is_system_name))
+      continue;
     const std::string name = member.name.substr(0, member.name.rfind('.')), where = path + ":" + name;
     arrays.push_back(describe_numpy_array(name, [&] { return ByteStream(archive.open(member), where); }));
     // Reopening the archive later keeps thousands of shards within the limit on open files.

@@ -1,7 +1,9 @@
 // One row per sample: an input tensor (image or any numbers) with a class label, a mask of classes, boxes,
 // or a target of numbers.
 #include <algorithm>
+#include <atomic>
 #include <cmath>
+#include <cstdio>
 #include <cstring>
 #include <optional>
 
@@ -15,6 +17,7 @@
 #include "data/schema/check_labels.h"
 #include "data/schema/layout.h"
 #include "data/schema/scales.h"
+#include "data/schema/statistics.h"
 #include "data/tensor_names.h"
 
 namespace lockstep::data {
@@ -29,14 +32,11 @@ bool is_integer(Dtype dtype) {
 
 /// Whether the stored values would overflow f32, or lose their variation in it, as timestamps do.
 bool needs_doubles(Dtype dtype, const Normalisation& normalisation) {
-  constexpr double kWidest = 1e30, kLargestOffset = 1e4;
+  constexpr double kWidest = 1e30;
   if (dtype != Dtype::f64 && dtype != Dtype::i64 && dtype != Dtype::i32) return false;
-  for (std::size_t i = 0; i < normalisation.mean.size(); ++i) {
-    const double deviation = normalisation.deviation[i];
-    if (deviation > kWidest || deviation < 1 / kWidest) return true;
-    if (std::abs(normalisation.mean[i]) > kLargestOffset * deviation) return true;
-  }
-  return false;
+  const auto is_extreme = [](double deviation) { return deviation > kWidest || deviation < 1 / kWidest; };
+  return std::ranges::any_of(normalisation.deviation, is_extreme) ||
+         exceeds_f32_precision(normalisation.mean, normalisation.deviation);
 }
 
 class SamplesWithTargets final : public Assembler {
@@ -72,6 +72,9 @@ class SamplesWithTargets final : public Assembler {
       std::ranges::fill(normalisation_.scale, 1.0F);
       std::ranges::fill(normalisation_.offset, 0.0F);
     }
+    watches_outliers_ = has_columns(input()) &&
+                        (has_several("deviation") || !dataset.fact("table").empty()) &&
+                        settings.boolean("normalise");
     views_ = SampleViews::of(settings, options, {input().name, input().dtype, planes_}, target());
     if (classes_ == 0 && !own_future_) read_target_scale(settings.boolean("normalise"));
     describe();
@@ -121,8 +124,10 @@ class SamplesWithTargets final : public Assembler {
       if (deals_views_) {
         reinterpret_cast<ImageView*>(input_to)[row] = stored_view(view, pick.samples[row]);
       } else {
-        feed(view, scratch.input.data() + i * input().bytes(), scratch,
-             reinterpret_cast<float*>(input_to) + static_cast<std::int64_t>(row) * spec_.input.count());
+        float* const fed =
+            reinterpret_cast<float*>(input_to) + static_cast<std::int64_t>(row) * spec_.input.count();
+        feed(view, scratch.input.data() + i * input().bytes(), scratch, fed);
+        if (watches_outliers_) report_outlier(pick.samples[row], fed);
       }
     }
   }
@@ -149,14 +154,34 @@ class SamplesWithTargets final : public Assembler {
     normalises_target_ = in_units;
   }
 
-  void normalise_targets(std::span<float> targets) const {
-    const std::size_t channels = target_mean_.size();
-    const std::size_t plane = static_cast<std::size_t>(target().shape.count()) / channels;
-    for (std::size_t channel = 0; channel < channels; ++channel) {
+  void normalise_targets(const std::byte* stored, std::span<float> targets) const {
+    const std::size_t plane = targets.size() / target_mean_.size();
+    const bool is_wide =
+        target().dtype == Dtype::f64 && exceeds_f32_precision(target_mean_, target_deviation_);
+    for (std::size_t channel = 0; channel < target_mean_.size(); ++channel) {
       const double mean = target_mean_[channel], deviation = target_deviation_[channel];
-      for (float& value : targets.subspan(channel * plane, plane))
-        value = static_cast<float>((static_cast<double>(value) - mean) / deviation);
+      for (std::size_t i = channel * plane; i < (channel + 1) * plane; ++i) {
+        const double value =
+            is_wide ? element_as<double>(stored, Dtype::f64, i) : static_cast<double>(targets[i]);
+        targets[i] = static_cast<float>((value - mean) / deviation);
+      }
     }
+  }
+
+  /// Statistics from a part of the samples may have missed a column's rare values. Each rank reports its
+  /// first itself, because only it reads the sample.
+  void report_outlier(std::int64_t sample, const float* columns) const {
+    constexpr float kOutlier = 1000;  // standard deviations
+    const float* const end = columns + spec_.input.count();
+    const float* const found =
+        std::find_if(columns, end, [](float value) { return std::abs(value) > kOutlier; });
+    if (found == end || !watches_outliers_.exchange(false)) return;
+    std::fputs(fmt::format("warning  {}: column {} is {:.3g} standard deviations from the mean that "
+                           "normalises it; check the value, or set "
+                           "data.deviation, or import the data, which measures all samples\n",
+                           dataset_.where(sample), found - columns, *found)
+                   .c_str(),
+               stderr);
   }
 
   void choose(const Options& settings) {
@@ -244,7 +269,7 @@ class SamplesWithTargets final : public Assembler {
     if (moves_target()) scratch.plane.resize(std::max(scratch.plane.size(), count));
     const std::span<float> numbers(moves_target() ? scratch.plane.data() : into, count);
     to_floats(stored, target().dtype, count, numbers.data());
-    if (normalises_target_) normalise_targets(numbers);
+    if (normalises_target_) normalise_targets(stored, numbers);
     if (own_future_) normalise(normalisation_, numbers);
     if (moves_target()) views_->move_target(view, numbers.data(), into);
   }
@@ -292,6 +317,7 @@ class SamplesWithTargets final : public Assembler {
   std::optional<Normalisation> in_doubles_;  ///< if set, it replaces normalisation_, which then does nothing
   std::vector<double> target_mean_, target_deviation_;  ///< per channel; empty: targets are fed as stored
   bool normalises_target_ = false;                      ///< stored ones are in their units
+  mutable std::atomic<bool> watches_outliers_ = false;
   std::optional<SampleViews> views_;
   LoaderSpec spec_;
 };

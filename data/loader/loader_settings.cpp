@@ -85,12 +85,13 @@ constexpr std::array kSettings{
     Setting{"estimate_statistics", SettingType::boolean, "false",
             "estimate the mean and standard deviation per channel from evenly spaced training samples at "
             "start-up, instead of reading them from the files"},
-    Setting{
-        "statistics", SettingType::text, "auto",
-        "auto: vectors have statistics per column, which are estimated if they are far from unit scale, and "
-        "the attribute mean is checked against the data; plain: one pair per channel, and attributes "
-        "apply as they are, which runs of releases before 0.7 keep",
-        "auto|plain"},
+    Setting{"statistics", SettingType::text, "auto",
+            "auto: vectors have statistics per column, estimated from all samples of up to 64 MiB if they "
+            "are far from unit scale, and "
+            "the attribute mean is checked against the data; sampled: the same from a few samples, which "
+            "runs of release 0.7 keep; "
+            "plain: one pair per channel, and attributes apply as they are, which earlier runs keep",
+            "auto|sampled|plain"},
     Setting{
         "target_mean", SettingType::reals, "[]",
         "mean per channel or column for standardising regression targets; it enables data.normalise_target"},

@@ -15,6 +15,7 @@
 #include "data/schema/layout.h"
 #include "data/schema/scales.h"
 #include "data/schema/statistics.h"
+#include "data/schema/tensor_access.h"
 #include "data/table/schema.h"
 #include "data/tensor_names.h"
 
@@ -41,9 +42,7 @@ double mean_of_channels(const std::vector<double>& values) {
 struct SeenTensor {
   SeenTensor(const Dataset& dataset, int tensor, const Options& settings)
       : set(dataset), spec(dataset.sample()[static_cast<std::size_t>(tensor)]) {
-    channels = spec.shape.rank() == 1
-                   ? spec.shape[0]
-                   : channels_of(spec.shape, static_cast<int>(settings.integer("spatial_axes")));
+    channels = columns_or_channels(spec, settings);
     values = glimpse_of(dataset, tensor, channels);
   }
 
@@ -144,6 +143,10 @@ std::string scale_warning(const SeenTensor& input, const Options& settings) {
   constexpr double kFarFromUnit = 30;
   const Glimpse& values = input.values;
   if (values.mean.empty() || input.spec.dtype == Dtype::u8 || !input.set.fact("table").empty()) return {};
+  // The cure has been applied. A glimpse can still contain a rare value.
+  if (settings.text(kStatisticsRule) != "plain" && settings.reals("deviation").empty() &&
+      settings.boolean("normalise") && input.set.fact(kStatisticsSource).starts_with("estimated"))
+    return {};
   const double size = std::hypot(input.mean(), input.deviation());
   if (size > std::numeric_limits<float>::max())
     return fmt::format("'{}' exceeds the range of f32: {}", input.spec.name, kCure);
@@ -159,34 +162,62 @@ std::string scale_warning(const SeenTensor& input, const Options& settings) {
       input.spec.name, input.mean(), input.deviation(), kCure);
 }
 
-std::string split_warning(const SeenTensor& own, const SeenTensor& trained) {
+/// `data` names the samples of `own`. The values are those that the model gets.
+std::string split_warning(const SeenTensor& own, const SeenTensor& trained, const char* data = "evaluation") {
   if (own.values.mean.empty() || own.values.mean.size() != trained.values.mean.size()) return {};
   const auto text = [&](const std::string& part, double mean, double deviation, double known, double spread) {
     return fmt::format(
-        "{}'{}' is {:.3g} +/- {:.3g} in the evaluation data, but {:.3g} +/- {:.3g} in the training "
+        "{}'{}' is {:.3g} +/- {:.3g} in the {} data, but {:.3g} +/- {:.3g} in the training "
         "data: check that both have the same units and preprocessing",
-        part, own.spec.name, mean, deviation, known, spread);
+        part, own.spec.name, mean, deviation, data, known, spread);
   };
   const double narrow = std::min(own.deviation(), trained.deviation()),
                wide = std::max(own.deviation(), trained.deviation());
   constexpr std::int64_t kFewestValues = 16;  // for a standard deviation that means anything
-  const std::int64_t samples = std::min(own.values.samples, trained.values.samples);
-  if (samples * own.spec.shape.count() < kFewestValues) return {};
-  if (narrow > 0 && wide > kFarApart * narrow)
-    return text("", own.mean(), own.deviation(), trained.mean(), trained.deviation());
-  if (samples * own.spec.shape.count() / own.channels < kFewestValues) return {};
+  const std::int64_t values = std::min(own.values.samples, trained.values.samples) * own.spec.shape.count();
+  const bool is_sparse = values / own.channels < kFewestValues;
   for (std::size_t i = 0; i < own.values.mean.size(); ++i) {
     const double deviation = std::sqrt(own.values.variance[i]),
                  spread = std::sqrt(trained.values.variance[i]);
     const double distance = std::abs(own.values.mean[i] - trained.values.mean[i]);
-    if (spread > 0 && distance > kFarApart * std::max(deviation, spread))
-      return text(own.channels > 1 ? fmt::format("channel {} of ", i) : "", own.values.mean[i], deviation,
-                  trained.values.mean[i], spread);
+    const double usual = is_sparse ? 2 * std::max(1.0, spread) : spread;
+    if (spread > 0 && trained.values.samples * own.spec.shape.count() / own.channels >= kFewestValues &&
+        distance > kFarApart * std::max(deviation, usual))
+      return text(own.channels == 1
+                      ? ""
+                      : fmt::format("{} {} of ", own.spec.shape.rank() == 1 ? "column" : "channel", i),
+                  own.values.mean[i], deviation, trained.values.mean[i], spread);
   }
-  return {};
+  if (values < kFewestValues || narrow == 0 || wide <= kFarApart * narrow) return {};
+  return text("", own.mean(), own.deviation(), trained.mean(), trained.deviation());
 }
 
 }  // namespace
+
+std::int64_t columns_or_channels(const TensorSpec& tensor, const Options& settings) {
+  return tensor.shape.rank() == 1
+             ? tensor.shape[0]
+             : channels_of(tensor.shape, static_cast<int>(settings.integer("spatial_axes")));
+}
+
+ReadSummary summarise_inputs(const Dataset& asked, const Options& settings, const SummaryOptions& options) {
+  SeenTensor input(asked, make_assembler(asked, settings, {.train = false})->input_tensor(), settings);
+  SeenTensor trained = input;
+  trained.values = {.samples = std::numeric_limits<int>::max(),
+                    .mean = numbers_in(asked.fact("input_mean")),
+                    .variance = numbers_in(asked.fact("input_variance"))};
+  if (trained.values.mean.size() != input.values.mean.size() ||
+      trained.values.variance.size() != input.values.mean.size())
+    trained.values = {};
+  input.normalise(settings);
+  trained.normalise(settings);
+  ReadSummary summary{
+      {fmt::format("{:<{}}{}", "input", options.width, input.text(options) + table_columns(asked)),
+       fmt::format("{:<{}}{}", "scaling", options.width, scaling_text(input, settings))},
+      {split_warning(input, trained, "new")}};
+  std::erase(summary.warnings, "");
+  return summary;
+}
 
 ReadSummary summarise_reading(const Dataset& trained, const Options& settings,
                               const SummaryOptions& options) {

@@ -22,4 +22,11 @@ struct SummaryOptions {
 [[nodiscard]] ReadSummary summarise_reading(const Dataset& trained, const Options& settings,
                                             const SummaryOptions& options = {});
 
+/// The same for the inputs of `predict`, which are compared with the facts "input_mean" and "input_variance".
+[[nodiscard]] ReadSummary summarise_inputs(const Dataset& asked, const Options& settings,
+                                           const SummaryOptions& options);
+
+/// The number of parts of a sample that may have units of their own.
+[[nodiscard]] std::int64_t columns_or_channels(const TensorSpec& tensor, const Options& settings);
+
 }  // namespace lockstep::data

@@ -12,6 +12,7 @@
 #include "data/elements.h"
 #include "data/image/image_tree.h"
 #include "data/schema/cf/cf_conventions.h"
+#include "data/schema/files/contents_hint.h"
 #include "data/schema/files/file_survey.h"
 #include "data/schema/hdf5_samples.h"
 #include "data/schema/open_samples.h"
@@ -26,15 +27,12 @@ constexpr std::int64_t kScannedFiles = 64;
 
 Error no_split(const Hdf5File& file, const std::string& split, const std::string& key) {
   const auto splits = splits_of(file);
-  return {
-      Fault::data,
-      fmt::format("'{}' has no split '{}'; its groups are: {}", file.path(), split,
-                  splits.empty() || splits.front() == "/" ? "none" : abbreviated_list(splits, 10)),
-      splits.empty() || splits.front() == "/"
-          ? fmt::format("if the samples are in the root group, set {} to '/'; otherwise convert the file "
-                        "with `lockstep data import hdf5`",
-                        key)
-          : fmt::format("set {} to one of its groups, or import the file with `lockstep data import`", key)};
+  const bool has_groups = !splits.empty() && splits.back() != "/";
+  const std::string cure = has_groups ? "one of these" : "'/' if the samples are in the root group";
+  return {Fault::data,
+          fmt::format("'{}' has no split '{}'{}", file.path(), split,
+                      has_groups ? "; its groups are: " + abbreviated_list(splits, 10) : ""),
+          fmt::format("for training, set {} to {}", key, cure)};
 }
 
 bool same_tensors(const std::vector<TensorSpec>& a, const std::vector<StoredTensor>& b) {
@@ -72,7 +70,7 @@ SplitPart open_part(const Hdf5File& file, const SplitLocation& place, const std:
   }
   SplitPart part{file, place.group, std::move(found.tensors), std::move(found.beside), {}};
   // The file is open: with thousands of them, each is opened again for what is asked later.
-  for (const char* key : {"classes", "class_names", "mean", "deviation", "table", "tokenizer"})
+  for (const char* key : {"classes", "class_names", "mean", "deviation", "table", "tokenizer", "sources"})
     part.known.emplace(key, part.fact(key));
   // Some programs list the classes in that attribute, by name or by number.
   std::string& classes = part.known["classes"];
@@ -147,7 +145,7 @@ std::vector<SplitPart> open_parts(const std::vector<std::string>& patterns, cons
   for (std::size_t first = 0, end = 0; first < paths.size(); first = end) {
     end = survey ? survey->run_end(first) : first + 1;
     const auto file = Hdf5File::open(paths[first]);
-    const auto place = find_split(file, split);
+    const auto place = locate_tensors(file, split, wanted);
     if (!place) {
       without = file;
       continue;
@@ -171,6 +169,7 @@ Hdf5Samples::Hdf5Samples(std::string split, std::unique_ptr<BlockCache> cache, s
     : split_(std::move(split)), cache_(std::move(cache)), parts_(std::move(parts)) {
   std::ranges::transform(parts_.front().tensors, std::back_inserter(tensors_), &StoredTensor::spec);
   for (const SplitPart& part : parts_) add(part);
+  state(kSplitName, split_);
   for (const StoredTensor& tensor : parts_.front().tensors)
     if (tensor.file)
       state(kOriginPrefix + tensor.spec.name, fmt::format("'{}:{}'", tensor.file->path(), tensor.path));
@@ -209,9 +208,10 @@ void Hdf5Samples::require_same_tensors(const SplitPart& part) const {
       fmt::format("'{}' and '{}' contain different tensors in split '{}': {} in the first, {} in the second",
                   parts_.front().file.path(), part.file.path(), split_, tensors_text(parts_.front()),
                   tensors_text(part)),
-      open_ ? "use the same tensors, dtypes and shapes in all files of a dataset"
-            : "use the same tensors, dtypes and shapes in all files of a dataset; if inputs and targets "
-              "are in separate files, list each pair consecutively in data.files");
+      fmt::format("use the same tensors, dtypes and shapes in all files of a dataset; an input file is "
+                  "joined only with the "
+                  "next file, and not with data.sample_axes=0; {}",
+                  kOtherLayoutsHint));
 }
 
 void Hdf5Samples::read_on_demand(std::vector<std::string> paths, PartOpener open) {

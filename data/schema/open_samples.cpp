@@ -84,6 +84,7 @@ TargetInfo read_pairs(std::vector<SplitPart>& parts, const TensorPair& pair, con
   if (how.trained != nullptr) question.trained_classes = how.trained->classes();
   std::istringstream names(how.trained == nullptr ? "" : how.trained->fact("class_names"));
   for (std::string name; std::getline(names, name);) question.names.push_back(name);
+  if (question.names.empty()) question.names = how.class_names;
   TargetInfo answer = read_targets(targets, question);
   if (answer.count == 0) answer.count = stated_by(parts);
   question.kind = answer.classes ? Targets::classes : how.targets;
@@ -138,7 +139,9 @@ FileMetadata learned_fact(const char* key, const std::vector<SplitPart>& parts, 
 void check_meaning(const std::vector<SplitPart>& parts, const Dataset* trained) {
   const FileMetadata tokens = learned_fact("tokenizer", parts, trained);
   const FileMetadata columns = learned_fact("table", parts, trained);
+  const FileMetadata sources = learned_fact("sources", parts, trained);
   for (const SplitPart& part : parts) {
+    require_same_sources({part.file.path(), part.fact("sources")}, sources);
     require_same_tokens({part.file.path(), part.fact("tokenizer")}, tokens);
     require_same_columns({part.file.path(), part.fact("table")}, columns);
   }
@@ -275,7 +278,7 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
   auto parts = on_demand ? open_probes(paths, conversion)
                          : open_parts(paths, split, how.split_key, wanted_by(how), *cache);
   std::vector<std::string> notes{how.note};
-  if (!on_demand) join_halves(parts, notes);
+  if (!on_demand) join_halves(parts, {settings.text("input"), settings.text("target")}, notes);
   check_meaning(parts, how.trained);
   for (SplitPart& part : parts)  // data.classes also replaces an attribute that is no number
     if (settings.integer("classes") > 0 &&

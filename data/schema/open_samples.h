@@ -26,6 +26,9 @@ inline constexpr const char* kOriginPrefix = "origin of ";
 /// either.
 enum class Targets : std::uint8_t { any, classes, numbers };
 
+/// Metadata key: the split that a dataset was opened with.
+inline constexpr const char* kSplitName = "opened_split";
+
 /// Whether a FileSurvey helps. Time series need a look at each file, and files of one sample need none.
 [[nodiscard]] bool can_survey(const Options& settings);
 
@@ -56,7 +59,8 @@ struct ReadingOptions {
   std::string note = {};           ///< a sentence to go before those of the data
   bool check_labels = true;        ///< refuse labels outside the classes now, not when they are fed
   std::string import_output = {};  ///< set by importers, which read in order: see SequentialReading
-  bool detects = false;            ///< the loss needs boxes
+  std::vector<std::string> class_names = {};  ///< set by importers: those of the files, after merging
+  bool detects = false;                       ///< the loss needs boxes
 };
 
 /// The same as people mean it (docs/reference/data-format.md): channels first, one class number a label

@@ -63,6 +63,10 @@ void read_inputs(StoredTensor& input, const Options& settings) {
   }
   const int spatial_axes = static_cast<int>(settings.integer("spatial_axes"));
   std::vector<std::int64_t> extents = input.spec.shape.extents();
+  if (spatial_axes > 0 && std::ssize(extents) == spatial_axes + 2 && extents.front() == 1) {
+    extents.erase(extents.begin());  // the importer adds a channel axis to samples with two axes
+    input.spec.shape = Shape(extents);
+  }
   if (spatial_axes == 0 || std::ssize(extents) == spatial_axes + 1)
     return order_axes(input, settings.text("layout"), spatial_axes);
   if (std::ssize(extents) != spatial_axes)

@@ -73,7 +73,7 @@ std::map<std::int64_t, std::int64_t> numbers_by_name(const StoredTensor& file, c
   const bool identical = names_of(file) == classes;
   std::int64_t place = 0;
   for (const auto& [number, name] : file.names) {
-    const std::int64_t found = identical ? place++ : static_cast<std::int64_t>(find_label(classes, name));
+    const std::int64_t found = identical ? place++ : static_cast<std::int64_t>(find_class(classes, name));
     numbers[number] = found == std::ssize(classes) ? kNoClass : found;
     same = same && numbers[number] == number;
   }

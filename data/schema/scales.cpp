@@ -30,23 +30,26 @@ constexpr std::int64_t kNumbers = 1 << 16;        ///< or as many as hold so man
 constexpr std::int64_t kMostBytes = 256 << 20;    ///< of them
 constexpr double kSmallest = 0.01, kLargest = 3;  ///< root mean squares that trainings cope with
 
-constexpr std::int64_t kMeasuredVectors = 1024;  ///< each has only one value per column
-constexpr double kLargestFloat = 1e37;           ///< leaves f32 room for outliers
+constexpr std::int64_t kMeasuredVectors = 1024;    ///< each has only one value per column
+constexpr std::int64_t kCompleteBytes = 64 << 20;  ///< every rank can read that much in about a second
+constexpr double kLargestFloat = 1e37;             ///< leaves f32 room for outliers
 
 constexpr std::size_t kMostNamed = 8;  ///< channels whose numbers a note tells
 
 struct Scale {
   std::vector<double> mean, deviation, variance;  ///< per channel
   std::int64_t samples = 0;
+  std::string note;
 };
 
-bool is_automatic(const Options& settings) { return settings.text(kStatisticsRule) == "auto"; }
+bool is_automatic(const Options& settings) { return settings.text(kStatisticsRule) != "plain"; }
+bool is_complete(const Options& settings) { return settings.text(kStatisticsRule) == "auto"; }
 
 /// Of up to `most` samples, the first ones or spread over the set; none where numbers are infinite. Spread
 /// samples are evenly spaced. With a `run`, they come in runs of that length at random offsets, so that data
 /// with a period is not always sampled in one phase.
 std::optional<Scale> measure(const Dataset& set, int tensor, std::int64_t most, bool spread,
-                             std::int64_t channels, std::int64_t run = 0) {
+                             std::int64_t channels, std::int64_t run = 0, bool scales_noise = true) {
   TensorSpec spec = set.sample()[static_cast<std::size_t>(tensor)];
   const auto bytes = static_cast<std::int64_t>(std::max<std::size_t>(1, spec.bytes()));
   if (spread) most = std::max(most, kNumbers / std::max<std::int64_t>(1, spec.shape.count()));
@@ -55,9 +58,11 @@ std::optional<Scale> measure(const Dataset& set, int tensor, std::int64_t most, 
   spec.missing = true;  // NaN that no attribute names is refused when it is fed
   ChannelStatistics statistics(spec, static_cast<std::size_t>(channels));
   std::vector<std::byte> stored;
-  for (std::int64_t i = 0; i < count; ++i) {
-    std::int64_t sample[] = {spread ? i * set.size() / count : i};
-    if (run > 0) {
+  const std::int64_t block = count == set.size() ? 1 + kNumbers / bytes : 1;
+  for (std::int64_t i = 0; i < count; i += block) {
+    std::vector<std::int64_t> sample(static_cast<std::size_t>(std::min(block, count - i)));
+    std::iota(sample.begin(), sample.end(), spread && block == 1 ? i * set.size() / count : i);
+    if (run > 0 && block == 1) {
       const std::int64_t first = i - i % run, length = std::min(run, count - first);
       const std::int64_t begin = first * set.size() / count, end = (first + length) * set.size() / count;
       const std::uint64_t offset = RandomSource(0, "statistics", static_cast<std::uint64_t>(first))
@@ -65,9 +70,10 @@ std::optional<Scale> measure(const Dataset& set, int tensor, std::int64_t most, 
       sample[0] = begin + static_cast<std::int64_t>(offset) + i % run;
     }
     read_tensor(set, tensor, sample, stored);
-    if (!statistics.add(stored.data(), 1)) return {};
+    if (!statistics.add(stored.data(), std::ssize(sample))) return {};
   }
-  return Scale{statistics.mean(), statistics.deviation(), statistics.variance(), count};
+  return Scale{statistics.mean(), statistics.deviation(scales_noise), statistics.variance(), count,
+               scales_noise ? "" : statistics.noise_note()};
 }
 
 /// The statistics for normalisation. Every rank measures them, so they must not need thousands of files.
@@ -77,7 +83,11 @@ std::optional<Scale> estimate(const Dataset& set, int tensor, std::int64_t chann
   if (!is_automatic(settings)) return measure(set, tensor, kMeasured, true, channels);
   const bool is_vector = has_columns(set.sample()[static_cast<std::size_t>(tensor)]);
   const std::int64_t run = is_vector && set.files().size() > kManyFiles ? kMeasured : 1;
-  return measure(set, tensor, is_vector ? kMeasuredVectors : kMeasured, true, channels, run);
+  const auto bytes = static_cast<std::int64_t>(set.sample()[static_cast<std::size_t>(tensor)].bytes());
+  const bool reads_all =
+      is_complete(settings) && set.files().size() <= kManyFiles && set.size() * bytes <= kCompleteBytes;
+  const std::int64_t sampled = is_vector ? kMeasuredVectors : kMeasured;
+  return measure(set, tensor, reads_all ? set.size() : sampled, true, channels, run, !is_complete(settings));
 }
 
 bool exceeds_f32(const Scale& scale) { return std::hypot(scale.mean[0], scale.deviation[0]) > kLargestFloat; }
@@ -154,6 +164,7 @@ void estimate_statistics(Hdf5Samples& set, int input, const Options& settings) {
   set.state("mean", fact_of(scale->mean));
   set.state("deviation", fact_of(scale->deviation));
   set.state("mean_of", "");
+  set.note(scale->note);
   set.state(kStatisticsSource, fmt::format("estimated from {} samples", scale->samples));
 }
 
@@ -236,7 +247,10 @@ bool are_outdated(const Dataset& set, const TensorSpec& spec, const Options& set
   const std::int64_t stated = std::ssize(numbers_in(set.fact("mean")));
   const bool is_reshaped = stated > 1 && stated == spec.shape.count() && spec.shape.rank() > 1 &&
                            stated != channels_of(spec.shape, spatial_axes_of(settings));
-  return is_reshaped || settings.text("input_transform") != "none";
+  // An import does not know that samples with two axes are signals.
+  const bool is_pooled = is_complete(settings) && stated == 1 && !set.fact("mean_of").empty() &&
+                         spatial_axes_of(settings) == 1 && channels_of(spec.shape, 1) > 1;
+  return is_reshaped || is_pooled || settings.text("input_transform") != "none";
 }
 
 /// A vector beside a signal of its length is a signal too.
@@ -342,6 +356,7 @@ void scale_targets(Hdf5Samples& set, int input, int target, const Options& setti
         spec.name, list_of(scale->mean), list_of(scale->deviation)));
   }
   set.state(kNormaliseTarget, "1");
+  set.note(scale->note);
   set.state("target_mean", fact_of(scale->mean));
   set.state("target_deviation", fact_of(scale->deviation));
 }

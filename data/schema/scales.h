@@ -19,6 +19,9 @@ inline constexpr const char* kInputUnit = "input_unit";
 inline constexpr const char* kLargestInput = "largest_input";
 inline constexpr const char* kStatisticsRule = "statistics";
 
+/// What a run stores for data.statistics=auto. Runs that stored "auto" have used what is now "sampled".
+inline constexpr const char* kCompleteStatistics = "complete";
+
 /// Whether this is a float tensor with a common target name.
 [[nodiscard]] bool is_regression_target(const TensorSpec& tensor);
 

@@ -13,6 +13,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "data/table/schema.h"
+#include "data/tensor_names.h"
 #include "data/text/tokenizer.h"
 
 namespace lockstep::data {
@@ -74,6 +75,23 @@ std::vector<std::string> meanings_of(const FileMetadata& stated) {
   return all;
 }
 
+/// The last names of the datasets in "input=/a/t+/a/p".
+std::vector<std::string> joined_names(const std::string& mapping) {
+  std::vector<std::string> names;
+  std::istringstream paths(mapping.substr(mapping.find('=') + 1));
+  for (std::string path; std::getline(paths, path, '+');) {
+    if (path.ends_with("/*")) path.resize(path.size() - 2);
+    names.push_back(path.substr(path.rfind('/') + 1));
+  }
+  return names;
+}
+
+std::string role_in(const std::string& mapping) {
+  const std::string name = mapping.substr(0, mapping.find('='));
+  if (!is_sample_name(name)) return name;
+  return is_target_name(name) ? "target" : "input";
+}
+
 }  // namespace
 
 bool are_same_units(const std::string& one, const std::string& other) {
@@ -111,6 +129,26 @@ std::string classes_mismatch(const FileMetadata& file, const FileMetadata& learn
   if (here.size() != there.size() || own == here.end()) return {};
   return fmt::format("'{}' has different classes from '{}': class {} is '{}', not '{}'", file.path,
                      learned.path, own - here.begin(), excerpt(*own), excerpt(*known));
+}
+
+std::string sources_mismatch(const FileMetadata& file, const FileMetadata& learned) {
+  for (const std::string& own : lines_of(file.text)) {
+    for (const std::string& known : lines_of(learned.text)) {
+      const std::vector<std::string> here = joined_names(own), there = joined_names(known);
+      if (role_in(own) == role_in(known) && here != there && here.size() > 1 && there.size() > 1)
+        return fmt::format("'{}' has other columns than '{}': it was imported with {}, not {}", file.path,
+                           learned.path, own, known);
+    }
+  }
+  return {};
+}
+
+void require_same_sources(const FileMetadata& file, const FileMetadata& learned) {
+  if (const std::string difference = sources_mismatch(file, learned); !difference.empty())
+    throw Error(Fault::data, difference,
+                "import it with the same sources in the same order; `lockstep predict` also reads the "
+                "original file. If "
+                "the columns only have other names, delete the file's attribute 'sources'");
 }
 
 void require_same_tokens(const FileMetadata& file, const FileMetadata& learned) {

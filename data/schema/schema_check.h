@@ -29,4 +29,9 @@ void require_same_columns(const FileMetadata& file, const FileMetadata& learned)
 [[nodiscard]] std::string units_mismatch(const std::string& where, const std::string& units,
                                          const std::string& learned);
 
+/// The texts are the attribute "sources" of imports: a line NAME=SOURCE per tensor. Tensors that join several
+/// HDF5 datasets must join the same ones in the same order, from any group.
+[[nodiscard]] std::string sources_mismatch(const FileMetadata& file, const FileMetadata& learned);
+void require_same_sources(const FileMetadata& file, const FileMetadata& learned);
+
 }  // namespace lockstep::data

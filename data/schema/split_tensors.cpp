@@ -113,6 +113,18 @@ int find_named(std::span<const std::string> names, const std::string& given,
   return -1;
 }
 
+std::optional<SplitLocation> locate_tensors(const Hdf5File& file, const std::string& split,
+                                            const WantedTensors& wanted) {
+  std::optional<SplitLocation> place = find_split(file, split);
+  const bool has_path =
+      wanted.input.starts_with('/') && wanted.input.rfind('/') > 0 && file.has_dataset(wanted.input);
+  const bool is_default = split == "train" || split == "/";
+  if (!has_path || !is_default || find_split(file, "train")) return place;
+  place = {"/", {{wanted.input, wanted.input}}};
+  if (!wanted.target.empty()) place->tensors.push_back({wanted.target, wanted.target});
+  return place;
+}
+
 SplitTensors open_tensors(const Hdf5File& file, SplitLocation place, const WantedTensors& wanted,
                           BlockCache& cache) {
   SplitTensors split;

@@ -32,4 +32,8 @@ struct SplitTensors {
 [[nodiscard]] SplitTensors open_tensors(const Hdf5File& file, SplitLocation place,
                                         const WantedTensors& wanted, BlockCache& cache);
 
+/// Like find_split(). In a file without splits, the wanted names may also be paths into any groups.
+[[nodiscard]] std::optional<SplitLocation> locate_tensors(const Hdf5File& file, const std::string& split,
+                                                          const WantedTensors& wanted);
+
 }  // namespace lockstep::data

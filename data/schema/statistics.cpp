@@ -1,11 +1,15 @@
 #include "data/schema/statistics.h"
 
 #include <algorithm>
+#include <cfloat>
 #include <cmath>
 #include <limits>
 
+#include <spdlog/fmt/fmt.h>
+
 #include "core/error.h"
 #include "data/elements.h"
+#include "data/image/image_tree.h"
 #include "data/schema/layout.h"
 #include "data/schema/tensor_access.h"
 
@@ -42,6 +46,13 @@ int swamping_channel(const std::vector<double>& variances) {
   std::ranges::sort(sorted);
   if (sorted.empty() || sorted.back() < kRatio * kRatio * sorted[(sorted.size() - 1) / 2]) return -1;
   return static_cast<int>(std::ranges::max_element(variances) - variances.begin());
+}
+
+bool exceeds_f32_precision(const std::vector<double>& mean, const std::vector<double>& deviation) {
+  constexpr double kLargestOffset = 1e4;  // f32 then resolves a thousandth of the deviation
+  for (std::size_t i = 0; i < mean.size(); ++i)
+    if (std::abs(mean[i]) > kLargestOffset * deviation[i]) return true;
+  return false;
 }
 
 Glimpse glimpse_of(const Dataset& set, int tensor, std::int64_t channels) {
@@ -118,10 +129,34 @@ std::vector<double> ChannelStatistics::mean() const {
   return means;
 }
 
-std::vector<double> ChannelStatistics::deviation() const {
+std::vector<double> ChannelStatistics::deviation(bool scales_noise) const {
+  constexpr std::size_t kGridColumns = 16;  // fewer columns may well differ in their units by any factor
   std::vector<double> deviations = variance();
-  for (double& each : deviations) each = each > 0 ? std::sqrt(each) : 1;
+  for (double& each : deviations) each = std::sqrt(each);
+  std::vector<double> sorted = deviations;
+  std::ranges::sort(sorted);
+  // Noise around zero shows only in comparison with the other columns.
+  const double typical =
+      has_columns(tensor_) && sorted.size() >= kGridColumns ? sorted[sorted.size() / 2] : 0;
+  const double epsilon = scales_noise ? 0 : tensor_.dtype == Dtype::f32 ? FLT_EPSILON : DBL_EPSILON;
+  const std::vector<double> means = mean();
+  for (std::size_t i = 0; i < deviations.size(); ++i) {
+    const double size = std::abs(means[i]) + 4 * typical;
+    if (deviations[i] <= epsilon * size) deviations[i] = deviations[i] > 0 ? size : 1;
+  }
   return deviations;
+}
+
+std::string ChannelStatistics::noise_note() const {
+  const std::vector<double> applied = deviation(), measured = deviation(true);
+  std::vector<std::string> noisy;
+  for (std::size_t i = 0; i < applied.size(); ++i)
+    if (applied[i] != measured[i]) noisy.push_back(std::to_string(i));
+  if (noisy.empty()) return {};
+  return fmt::format(
+      "column(s) or channel(s) {} of '{}' vary only by rounding noise, and are not scaled up; data.deviation "
+      "or data.target_deviation overrides that",
+      abbreviated_list(noisy), tensor_.name);
 }
 
 std::vector<double> ChannelStatistics::variance() const {

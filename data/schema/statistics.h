@@ -5,6 +5,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <span>
+#include <string>
 #include <vector>
 
 #include "data/dataset.h"
@@ -16,6 +17,10 @@ namespace lockstep::data {
 
 /// Returns the channel whose variance dwarfs that of most others, or -1. Constant channels do not count.
 [[nodiscard]] int swamping_channel(const std::vector<double>& variances);
+
+/// Whether values of this mean and deviation would lose their variation in f32, as timestamps do.
+[[nodiscard]] bool exceeds_f32_precision(const std::vector<double>& mean,
+                                         const std::vector<double>& deviation);
 
 /// The stored values of a few samples from all over a dataset.
 struct Glimpse {
@@ -37,8 +42,11 @@ class ChannelStatistics {
   /// first that is not finite.
   [[nodiscard]] bool add(const std::byte* samples, std::int64_t count);
   [[nodiscard]] std::vector<double> mean() const;
-  /// 1 for a constant channel.
-  [[nodiscard]] std::vector<double> deviation() const;
+  /// 1 for a constant channel. For one that has only rounding noise, a value that keeps the noise small,
+  /// unless `scales_noise` asks for the behaviour of earlier releases.
+  [[nodiscard]] std::vector<double> deviation(bool scales_noise = false) const;
+  /// Names the channels that have only rounding noise; empty if there are none.
+  [[nodiscard]] std::string noise_note() const;
   [[nodiscard]] std::vector<double> variance() const;
 
  private:

@@ -116,7 +116,8 @@ std::optional<double> TableEncoder::target(const std::vector<std::string>& cells
   const std::string& cell = cells[target_.value().cell];
   if (is_missing_cell(unpadded_cell(cell))) return {};
   if (schema_.target.numbers()) return number(schema_.target, *target_, cell, row);
-  const std::size_t word = word_of(schema_.target, cell);
+  std::size_t word = word_of(schema_.target, cell);
+  if (word == schema_.target.words.size()) word = find_class(schema_.target.words, cell);
   if (word < schema_.target.words.size()) return static_cast<double>(word);
   throw Error(Fault::data,
               fmt::format("'{}', row {}, column '{}': '{}' is not one of the {} classes", survey_.path, row,

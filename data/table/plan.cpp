@@ -1,6 +1,8 @@
 // Decides what the columns of a table are to a model.
 #include <algorithm>
 #include <array>
+#include <cmath>
+#include <limits>
 #include <map>
 #include <set>
 
@@ -11,6 +13,7 @@
 #include "data/name_words.h"
 #include "data/numbers.h"
 #include "data/table/schema.h"
+#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
@@ -204,7 +207,9 @@ class TablePlan {
     return {.name = survey_.columns[place].name,
             .decimal = sign,
             .mean = all.mean,
-            .deviation = all.deviation() > 0 ? all.deviation() : 1,
+            .deviation = all.deviation() > std::numeric_limits<double>::epsilon() * std::abs(all.mean)
+                             ? all.deviation()
+                             : 1,
             .gaps = survey_.columns[place].missing > 0};
   }
 
@@ -249,6 +254,7 @@ class TablePlan {
             "the {} distinct integers in '{}' are treated as classes; use --task numbers for regression",
             target.words.size(), column.name));
     }
+    target.words = merged_classes(target.words, wishes_.keeps_case, notes_);
     check_classes(column, target);
     note_alike(target, column);
     note_units(column);

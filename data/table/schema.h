@@ -45,6 +45,7 @@ struct TableColumnOptions {
   std::vector<std::string> leave_out;
   std::vector<std::string> categories;  ///< treated as categorical even if numeric
   std::int64_t most_categories = 100;   ///< columns with more categories are dropped
+  bool keeps_case = false;              ///< see merged_classes()
 };
 
 /// Infers the type of each column and reports automatic decisions in `notes`. Throws Fault::data for an

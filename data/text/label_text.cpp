@@ -1,12 +1,14 @@
 #include "data/text/label_text.h"
 
 #include <algorithm>
+#include <iterator>
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/excerpt.h"
 #include "data/io/utf8.h"
+#include "data/numbers.h"
 #include "data/text/decomposition.h"
 
 namespace lockstep::data {
@@ -96,6 +98,40 @@ std::size_t find_label(const std::vector<std::string>& names, std::string_view l
   auto found = std::ranges::find(names, label);
   if (found == names.end()) found = std::ranges::find(names, visible_form(label), visible_form);
   return static_cast<std::size_t>(found - names.begin());
+}
+
+std::string caseless_form(std::string_view label) {
+  const std::string visible = visible_form(label);
+  return visible.size() < 3 ? visible : to_lower_ascii(visible);
+}
+
+std::size_t find_class(const std::vector<std::string>& names, std::string_view label) {
+  if (const std::size_t found = find_label(names, label); found < names.size()) return found;
+  return static_cast<std::size_t>(std::ranges::find(names, caseless_form(label), caseless_form) -
+                                  names.begin());
+}
+
+std::vector<std::string> merged_classes(const std::vector<std::string>& names, bool keeps_case,
+                                        std::vector<std::string>& notes) {
+  LabelSpellings spellings;
+  for (const std::string& name : names) spellings.add(name);
+  if (const std::string text = spellings.difference(); !text.empty())
+    notes.push_back(text + ", and are treated as one class");
+  const auto key = keeps_case ? visible_form : caseless_form;
+  std::map<std::string, std::string> kept;  // the greatest spelling has the most lower-case letters
+  for (const std::string& name : names)
+    kept[key(name)] = std::max(kept[key(name)], spellings.preferred(name));
+  std::vector<std::string> merged;
+  std::ranges::copy_if(names, std::back_inserter(merged),
+                       [&](const std::string& name) { return kept[key(name)] == name; });
+  const auto other = std::ranges::find_if(
+      names, [&](const std::string& name) { return kept[key(name)] != spellings.preferred(name); });
+  if (other != names.end())
+    notes.push_back(
+        fmt::format("{} class name(s) differ from another only in letter case, and are merged, such as '{}' "
+                    "with '{}'; --keep-case keeps them apart",
+                    spellings.size() - kept.size(), excerpt(*other), excerpt(kept[key(*other)])));
+  return merged;
 }
 
 bool LabelSpellings::add(const std::string& label) {

@@ -25,6 +25,18 @@ namespace lockstep::data {
 /// The exact match comes first, because stored datasets may have both spellings as separate classes.
 [[nodiscard]] std::size_t find_label(const std::vector<std::string>& names, std::string_view label);
 
+/// A key for comparing class names: the visible form, in lower case if it has three or more characters. In
+/// shorter names, case has a meaning: letters, chess pieces, chemical symbols.
+[[nodiscard]] std::string caseless_form(std::string_view label);
+
+/// Like find_label(), but finally tries the caseless form.
+[[nodiscard]] std::size_t find_class(const std::vector<std::string>& names, std::string_view label);
+
+/// Returns the names with one spelling per class, in their order, and reports merged ones in `notes`. All
+/// importers use this rule; find_class() finds the other spellings.
+[[nodiscard]] std::vector<std::string> merged_classes(const std::vector<std::string>& names, bool keeps_case,
+                                                      std::vector<std::string>& notes);
+
 /// Collects the spellings of labels, and chooses one for each visible form.
 class LabelSpellings {
  public:

@@ -73,7 +73,8 @@ class UNet final : public Model {
     for (std::int64_t& extent : enlarged) extent *= scale;
     if (enlarged != grid) {
       throw mismatch(space.axes == 2
-                         ? "make the target height and width the same integer multiple of the input's"
+                         ? "make the target height and width the same integer multiple of the input's; if "
+                           "the targets are stored as [H, W, C], set data.layout to channels_last"
                          : "give signals and volumes targets on the same grid as the input");
     }
     if (std::ranges::max(grid) >> levels_ == 0)

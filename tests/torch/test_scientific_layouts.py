@@ -1,14 +1,11 @@
 """HDF5 files as scientists write them. The inputs that reach the model are compared with NumPy's
-through the outputs of a linear model, and the commands of hints are executed."""
+through the outputs of a linear model."""
 
 import json
 import os
-import shlex
-import subprocess
-import sys
 
 import pytest
-from conftest import DEVICE, PROGRAM
+from conftest import DEVICE
 
 h5py = pytest.importorskip("h5py")
 np = pytest.importorskip("numpy")
@@ -273,29 +270,28 @@ def plain(file, x, y):
     file["label"] = y
 
 
-STRUCTURES = [
-    group_per_sample,
-    text_in_attributes,
-    dataset_per_sample,
-    parallel_groups,
-    group_per_day,
-    dataset_per_class,
-    compound,
-    columns,
-    plain,
-]
+# The options for each structure. The sources are below the group of a split, if there is one.
+STRUCTURES = {
+    group_per_sample: ("input=/*/image, label=/*/label", 0),
+    text_in_attributes: ("input=/events/*/waveform, label=/events/*@label", 0),
+    dataset_per_sample: ("input=/data/*, label=/data/*@class", 0),
+    parallel_groups: ("input=/images/*, label=/labels/*", 0),
+    group_per_day: ("input=/*/x, label=/*/label", 1),
+    dataset_per_class: ("input=/*, label=*", 1),
+    compound: ("input=/events/data, label=/events/label", 1),
+    columns: (f"input={'+'.join(f'/table/c{i}' for i in range(5))}, label=/table/class", 1),
+    plain: None,
+}
 
 
-def run_hint(output):
-    command = output[output.index("lockstep data import hdf5 --input") :].splitlines()[0]
-    subprocess.run(
-        command.replace("lockstep", shlex.quote(str(PROGRAM)), 1), shell=True, check=True
-    )
+def select(lockstep, tensors, *options, files="d.h5", output="d-samples.h5", **keywords):
+    arguments = ["--input", files, "--output", output, "--tensors", f"[{tensors}]", *options]
+    return lockstep("data", "import", "hdf5", *arguments, **keywords)
 
 
 @pytest.mark.parametrize("seed", range(3 * len(STRUCTURES)))
 def test_drawn_layouts_reach_the_model_as_numpy_has_them(lockstep, seed):
-    rng, structure = np.random.default_rng(seed), STRUCTURES[seed % len(STRUCTURES)]
+    rng, structure = np.random.default_rng(seed), list(STRUCTURES)[seed % len(STRUCTURES)]
     shape = [(5,), (2, 4, 6)][0 if structure is columns else rng.integers(2)]
     dtype = rng.choice(["f4", "f8", ">f4", "i4", "u1"] if len(shape) > 1 else ["f4", "f8", "i4"])
     units = 10.0 ** rng.integers(2, 7, (shape[0],) + (1,) * (len(shape) - 1))
@@ -310,11 +306,11 @@ def test_drawn_layouts_reach_the_model_as_numpy_has_them(lockstep, seed):
     if structure is plain:
         lockstep("data", "import", "hdf5", "--input", "d.h5", "--output", "d-samples.h5")
     else:
-        output = lockstep("train", "c.yaml", "--run-dir", "r", status=None)
-        assert output[output.index("lockstep data import hdf5 --in") :].splitlines()[0] in lockstep(
-            "data", "info", "d.h5"
-        )
-        run_hint(output)
+        assert "'d.h5' begins with" in lockstep("train", "c.yaml", "--run-dir", "r", status=None)
+        tensors, axes = STRUCTURES[structure]
+        if len(splits) > 1:
+            tensors = tensors.replace("=/", "=/*/").replace("+/", "+/*/")
+        select(lockstep, tensors, f"--sample-axes={axes}")
     lockstep("train", "c.yaml", "--run-dir", "r", *sets("data.files=d-samples.h5"))
     trained, *_, evaluated = (*arrays.values(), [*arrays.values()][-1])
     axes = (0, 2, 3) if len(shape) > 1 else 0
@@ -352,10 +348,8 @@ def test_the_hint_for_a_file_of_pandas_converts_it(lockstep, form):
     table = pandas.DataFrame(x, columns=list("abcd")).assign(label=labels(40))
     table.to_hdf("d.h5", key="df", format=form)
     output = lockstep("train", "c.yaml", status=3)
-    command = output[output.index("python3 -c") :].splitlines()[0]
-    subprocess.run(
-        command.replace("python3", shlex.quote(sys.executable), 1), shell=True, check=True
-    )
+    code = output[output.index("pandas.read_hdf(") :].split(", and use")[0]
+    exec(code, {"pandas": pandas, "FILE": "d.h5", "OUT": "d.csv"})
     lockstep(
         *"data import table --input d.csv --target label --test-fraction 0 --output t.h5".split()
     )
@@ -383,41 +377,40 @@ def test_matlab_arrays_with_a_row_per_sample_are_imported(lockstep, columns):
     with h5py.File("d.h5", "a") as file:
         for each in file.values():
             each.attrs["MATLAB_class"] = "double"
-    run_hint(lockstep("train", "c.yaml", status=2))
+    name = "label" if columns == 1 else "target"
+    select(lockstep, f"input=/trainxdata, {name}=/traindata", "--samples-last")
     with h5py.File("d-samples.h5") as file:
         np.testing.assert_array_equal(file["train/input"][:, 0], x)
-        target = file["train/label" if columns == 1 else "train/target"]
+        target = file["train"][name]
         np.testing.assert_array_equal(target, y.squeeze())
 
 
-def test_hint_covers_groups_whose_subgroups_have_other_names(lockstep):
+def test_groups_may_have_subgroups_of_other_names(lockstep):
     groups = "quake/local", "other/noise"
     write(**{f"{group}/trace{i}": np.full((8, 3), i) for group in groups for i in range(6)})
-    run_hint(lockstep("train", "c.yaml", status=3))
+    select(lockstep, "input=/*/*/*, label=*", "--sample-axes=0")
     assert "2 classes: other, quake" in lockstep(
         "train", "c.yaml", "--run-dir", "r", *sets("data.files=d-samples.h5")
     )
-    assert "import hdf5 --input d.h5" in lockstep("predict", "r", "d.h5", status=3)
+    assert "d.h5:/quake/local/trace5" in lockstep("predict", "r", "d.h5")
 
 
-def test_hint_takes_the_rows_of_episodes_of_different_lengths(lockstep):
+def test_episodes_may_have_different_lengths(lockstep):
     x = np.random.default_rng(0).normal(size=(30, 7))
     with h5py.File("d.h5", "w") as file:
         for i, rows in enumerate(np.split(x, [5, 11, 20])):
             file[f"data/demo_{i}/states"], file[f"data/demo_{i}/actions"] = rows[:, :5], rows[:, 5:]
-    names = sets("data.input=states", "data.target=actions", "loss=mse")
-    run_hint(lockstep("train", "c.yaml", *names, status=3))
+    select(lockstep, "input=/data/*/states, target=/data/*/actions", "--sample-axes=1")
     with h5py.File("d-samples.h5") as file:
         np.testing.assert_array_equal(np.c_[file["train/input"], file["train/target"]], x)
 
 
-def test_hint_keeps_complex_numbers_whole_and_takes_the_named_target(lockstep):
+def test_the_members_of_complex_numbers_are_listed_and_become_channels(lockstep):
     rng = np.random.default_rng(0)
     kspace, image = rng.normal(size=(6, 4, 10)).view("c16"), rng.normal(size=(6, 4, 5))
     write(kspace=kspace, rebuilt=image)
-    run_hint(
-        lockstep("train", "c.yaml", *sets("data.input=kspace", "data.target=rebuilt"), status=3)
-    )
+    assert "/kspace: compound [6, 4, 5], members r, i" in lockstep("train", "c.yaml", status=3)
+    select(lockstep, "input=/kspace/r+/kspace/i, target=/rebuilt")
     with h5py.File("d-samples.h5") as file:
         np.testing.assert_array_equal(file["train/input"], np.stack([kspace.real, kspace.imag], 1))
         np.testing.assert_array_equal(file["train/target"][:, 0], image)

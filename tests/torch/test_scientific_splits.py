@@ -10,7 +10,7 @@ from test_scientific_layouts import (  # noqa: F401
     linear_outputs,
     np,
     pytestmark,
-    run_hint,
+    select,
     sets,
     standardised,
     write,
@@ -51,7 +51,7 @@ def test_names_of_groups_files_and_directories_select_splits(lockstep, names, ex
             file[f"{group}/x"], file[f"{group}/y"] = np.full((1, 3), value), [0.5]
     output = gather(lockstep, f"[{', '.join(sorted(files))}]", "[input=/*/x, target=/*/y]")
     assert splits() == expected
-    assert ("denote no split" in output) == ("holdout:" in names)
+    assert ("name no split" in output) == ("holdout:" in names)
 
 
 @pytest.mark.parametrize("prefixes", [[""], ["train/", "test/"]])
@@ -82,16 +82,16 @@ def test_files_that_number_their_classes_differently_are_not_gathered(lockstep):
     assert "3 classes: cat, dog, fox" in output
 
 
-def test_two_classes_of_unequal_size_are_not_taken_for_samples_last(lockstep):
+def test_classes_may_have_unequal_sizes(lockstep):
     write(cat=np.zeros((10, 5)), dog=np.ones((12, 5)))
-    run_hint(lockstep("train", "c.yaml", status=3))
+    select(lockstep, "input=/*, label=*", "--sample-axes=1")
     assert splits("d-samples.h5") == dict(train=[0] * 10 + [1] * 12)
 
 
 def test_complex_numbers_with_the_samples_last(lockstep):
     x = np.random.default_rng(0).normal(size=(5, 24)).view("c16")
     write(x=x, y=labels(12)[None])
-    run_hint(lockstep("train", "c.yaml", status=3))
+    select(lockstep, "input=/x/r+/x/i, label=/y", "--samples-last")
     with h5py.File("d-samples.h5") as file:
         np.testing.assert_array_equal(file["train/input"], np.c_[x.real.T, x.imag.T])
 

@@ -6,7 +6,7 @@
 
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/class_labels.h"
-#include "data/schema/files/import_hint.h"
+#include "data/schema/files/contents_hint.h"
 #include "data/schema/split_location.h"
 #include "data/schema/split_tensors.h"
 #include "data/tensor_names.h"
@@ -217,8 +217,7 @@ std::unique_ptr<data::Dataset> open_dataset(const Config& config) {
     if (is_alone || !std::ranges::all_of(set->sample(), data::is_sample_name, &data::TensorSpec::name))
       static_cast<void>(data::describe_samples(*set, config.section("data"), true));
   } catch (const Error& error) {
-    const Options settings = config.section("data");
-    throw data::with_import_hint(error, files_of(config), {settings.text("input"), settings.text("target")});
+    throw data::with_contents(error, files_of(config));
   }
   if (const int boxes = data::box_tensor(*set); boxes >= 0) {
     const std::int64_t rows = evaluated_box_rows(config, *set);

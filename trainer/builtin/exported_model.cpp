@@ -29,8 +29,8 @@ std::map<std::string, std::string> facts_beside(const data::SampleSchema& sample
   const auto tell = [&](const char* key, const std::string& text) {
     if (!text.empty()) facts[key] = text;
   };
-  for (const char* key :
-       {"class_names", "channel_names", "table", "target_mean", "target_deviation", data::kStatisticsRule})
+  for (const char* key : {"class_names", "channel_names", "table", "sources", "target_mean",
+                          "target_deviation", data::kStatisticsRule})
     tell(key, samples.fact(key));
   for (const char* key : {"mean", "deviation"}) {
     const std::vector<double> given = settings.reals(key);

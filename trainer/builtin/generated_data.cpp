@@ -6,8 +6,8 @@
 
 #include "comm/collectives.h"
 #include "core/config/yaml_text.h"
-#include "data/hdf5/output_lock.h"
 #include "data/import/tools.h"
+#include "data/io/partial_file.h"
 #include "trainer/setup/config_change.h"
 
 namespace lockstep::trainer {
@@ -22,10 +22,9 @@ std::string make_file(const std::string& generator, const std::vector<std::strin
   std::error_code error;
   const fs::path folder = fs::path(file).parent_path();
   if (!folder.empty()) fs::create_directories(folder, error);  // writing the file tells what is wrong
-  const data::OutputLock lock(file);
-  if (fs::exists(file, error)) return "";
+  const data::PartialFile partial(file);
   const data::DataTool& tool = data::tool_named(data::generators(), "generator", generator);
-  std::vector<std::pair<std::string, std::string>> given{{"output", quoted(file)}};
+  std::vector<std::pair<std::string, std::string>> given{{"output", quoted(partial.temporary_path())}};
   for (const std::string& option : options) {
     const std::size_t equals = option.find('=');
     const std::string key = option.substr(0, equals);
@@ -35,6 +34,10 @@ std::string make_file(const std::string& generator, const std::vector<std::strin
     given.emplace_back(key, option.substr(equals + 1));
   }
   const data::Written written = tool.run(Options::of(tool.settings, given, "data.generate: " + generator));
+  // Unlike a rename, a link never replaces a file that another job is already reading.
+  fs::create_hard_link(partial.temporary_path(), file, error);
+  if (error == std::errc::file_exists) return "";
+  if (error) partial.finish();
   std::string text = "generated " + file + " (" + generator;
   for (const auto& [split, rows] : written.splits)
     text += ", " + split + " " + std::to_string(rows) + " " + written.unit;

@@ -105,12 +105,18 @@ std::optional<LearnedScale> learned_scale(const std::string& weights) {
   }
 }
 
-/// Follows the adaptation of the first convolution: the average for one channel, otherwise repeated.
+/// Follows the adaptation of the first convolution: the average for one channel, otherwise repeated. The
+/// statistics of columns, and of the channels of a signal, are never mixed.
 InputScale fitted_to(InputScale scale, const data::TensorSpec& input) {
   const auto channels = static_cast<std::size_t>(input.shape.rank() >= 3 ? input.shape[0] : 1);
   for (std::vector<double>* values : {&scale.mean, &scale.deviation}) {
     const std::vector<double> stated = *values;
-    if (stated.size() == 1) continue;
+    if (stated.size() == 1 || (input.shape.rank() > 0 && std::ssize(stated) == input.shape[0])) continue;
+    if (data::has_columns(input))
+      throw Error(Fault::config,
+                  fmt::format("the weights have statistics for {} columns, but '{}' has {}", stated.size(),
+                              input.name, input.shape[0]),
+                  "set init.normalisation to data");
     values->resize(channels);
     for (std::size_t i = 0; i < channels; ++i) (*values)[i] = stated[i % stated.size()];
     if (channels == 1)
@@ -195,6 +201,7 @@ std::string schema_mismatch(const std::string& place, const data::Dataset& datas
     };
     std::string difference = compare("class_names", data::classes_mismatch);
     if (difference.empty()) difference = compare("table", data::columns_mismatch);
+    if (difference.empty()) difference = compare("sources", data::sources_mismatch);
     if (difference.empty()) difference = compare("tokenizer", data::vocabulary_mismatch);
     return difference.empty() ? other_targets(dataset.files().front().path, own, place, *learned)
                               : difference;
@@ -280,14 +287,16 @@ Config with_normalisation_of(const Config& config, const std::string& weights, c
 
 Config with_statistics_of(const Config& config, const std::string& weights) {
   const Options settings = config.untracked().section("data");
-  if (weights.empty() || settings.given(data::kStatisticsRule) || settings.texts("files").empty())
+  if (weights.empty() || settings.text(data::kStatisticsRule) != "auto" || settings.texts("files").empty())
     return config;
+  std::string rule;
   try {
-    const auto learned = learned_by(weights);
-    if (learned && learned->fact(data::kStatisticsRule) == "auto") return config;
+    if (const auto learned = learned_by(weights)) rule = learned->fact(data::kStatisticsRule);
   } catch (const Error&) {  // loading the weights reports that
     return config;
   }
+  if (rule == "auto" || rule == "sampled") return config.with({"data.statistics=sampled"});
+  if (rule == data::kCompleteStatistics || settings.given(data::kStatisticsRule)) return config;
   return config.with({"data.statistics=plain"});
 }
 

@@ -4,6 +4,7 @@
 #include <filesystem>
 
 #include "data/loader/read_summary.h"
+#include "data/schema/open_samples.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/data_weights.h"
 #include "trainer/builtin/examples.h"
@@ -72,6 +73,8 @@ class BuiltinWorkload final : public ConfiguredWorkload {
   [[nodiscard]] std::map<std::string, std::string> recipe() const override {
     std::map<std::string, std::string> own = ConfiguredWorkload::recipe();
     own["loss"] = with_origin(config().part_name("loss"), set_by_user(config(), "loss"));
+    if (eval_set_ && config().section("eval").texts("files").empty())
+      own["split"] = with_origin(eval_set_->fact(data::kSplitName), set_by_user(config(), "eval.split"));
     return own;
   }
 

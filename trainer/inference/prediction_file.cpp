@@ -3,17 +3,16 @@
 #include "trainer/inference/prediction_file.h"
 
 #include <algorithm>
-#include <filesystem>
 #include <limits>
 #include <optional>
 #include <span>
-#include <system_error>
 #include <vector>
 
 #include "core/error.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/output_file.h"
-#include "data/hdf5/output_lock.h"
+#include "data/io/partial_file.h"
+#include "data/schema/statistics.h"
 #include "models/ops/kernel.h"
 
 namespace lockstep::trainer {
@@ -82,7 +81,9 @@ struct PredictionFile::State {
         collectives->exchange({}, {&receive, 1}, *stream);
         stream->synchronize();
       }
-      column.array->write_rows(first_of(rank), rows, column.first(rows));
+      std::vector<double> restored = in_data_units(column, rows);
+      column.array->write_rows(first_of(rank), rows,
+                               restored.empty() ? column.first(rows) : flat(std::span(restored)));
     }
   }
 
@@ -94,17 +95,19 @@ struct PredictionFile::State {
         .write_rows(0, samples, {indices.data(), samples, Dtype::i64});
   }
 
-  /// Undoes the normalisation of fields [rows, channels, ...].
-  void to_data_units(Column& column) const {
+  /// Undoes the normalisation of fields [rows, channels, ...]; empty if there is none.
+  [[nodiscard]] std::vector<double> in_data_units(const Column& column, std::int64_t rows) const {
     const auto channels = static_cast<std::int64_t>(spec.target_scale.size());
-    if (channels == 0 || column.name == "loss") return;
+    if (channels == 0 || column.name == "loss") return {};
     const std::int64_t plane = column.row.count() / channels;
-    auto* values = reinterpret_cast<float*>(column.block.data());
-    for (std::int64_t i = 0; i < microbatch * column.row.count(); ++i) {
+    const auto* values = reinterpret_cast<const float*>(column.block.data());
+    std::vector<double> restored;
+    for (std::int64_t i = 0; i < rows * column.row.count(); ++i) {
       const auto channel = static_cast<std::size_t>(i / plane % channels);
-      const auto value = static_cast<double>(values[i]);
-      values[i] = static_cast<float>(value * spec.target_scale[channel] + spec.target_offset[channel]);
+      restored.push_back(static_cast<double>(values[i]) * spec.target_scale[channel] +
+                         spec.target_offset[channel]);
     }
+    return restored;
   }
 
   /// Ignored pixels and samples without a target have no loss.
@@ -115,24 +118,20 @@ struct PredictionFile::State {
     std::ranges::replace(losses, models::kIgnoredRow, std::numeric_limits<float>::quiet_NaN());
   }
 
-  std::string path, aside;
   std::int64_t samples, microbatch;
   data::LoaderSpec spec;
   std::unique_ptr<comm::Collectives> collectives;
   std::unique_ptr<Stream> stream = make_stream({}, {.name = "predictions", .threads = 1});
   std::vector<Column> columns;
-  std::unique_ptr<data::OutputLock> lock;  ///< rank 0
-  std::optional<data::Hdf5File> file;      ///< rank 0
+  std::unique_ptr<data::PartialFile> partial;  ///< rank 0
+  std::optional<data::Hdf5File> file;          ///< rank 0
   std::int64_t round = 0;
-  bool finished = false;
 };
 
 PredictionFile::PredictionFile(const std::string& path, const Shape& output, std::int64_t samples,
                                std::int64_t microbatch, std::unique_ptr<comm::Collectives> collectives,
                                const data::LoaderSpec& spec)
     : state_(std::make_unique<State>(State{
-          .path = path,
-          .aside = path + ".partial",
           .samples = samples,
           .microbatch = microbatch,
           .spec = spec,
@@ -144,25 +143,23 @@ PredictionFile::PredictionFile(const std::string& path, const Shape& output, std
   state_->columns.emplace_back("loss", Dtype::f32, loss_row(target, losses), microbatch);
   state_->columns.emplace_back("target", spec.target_dtype, target, microbatch);
   if (state_->collectives->rank() != 0) return;
-  state_->lock = std::make_unique<data::OutputLock>(path);
+  state_->partial = std::make_unique<data::PartialFile>(path);
   data::check_output(path, Fault::data);
-  state_->file = data::Hdf5File::create(state_->aside);
+  state_->file = data::Hdf5File::create(state_->partial->temporary_path());
   state_->file->set_attribute("/", "format", "lockstep predictions 1");
   for (Column& column : state_->columns) {
     std::vector<std::int64_t> extents{samples};
     extents.insert(extents.end(), column.row.extents().begin(), column.row.extents().end());
-    column.array = state_->file->make_dataset("/" + column.name, column.dtype, Shape(extents));
+    const bool is_wide =
+        column.name != "loss" && data::exceeds_f32_precision(spec.target_offset, spec.target_scale);
+    column.array =
+        state_->file->make_dataset("/" + column.name, is_wide ? Dtype::f64 : column.dtype, Shape(extents));
     if (!spec.target_units.empty() && column.name != "loss")
       state_->file->set_attribute("/" + column.name, "units", spec.target_units);
   }
 }
 
-PredictionFile::~PredictionFile() {
-  if (state_->collectives->rank() != 0 || state_->finished) return;
-  state_->file.reset();
-  std::error_code ignored;
-  std::filesystem::remove(state_->aside, ignored);
-}
+PredictionFile::~PredictionFile() = default;
 
 void PredictionFile::add(const Evaluated& batch) {
   const std::byte* const sources[] = {reinterpret_cast<const std::byte*>(batch.prediction.data()),
@@ -170,7 +167,6 @@ void PredictionFile::add(const Evaluated& batch) {
                                       static_cast<const std::byte*>(batch.target)};
   for (std::size_t i = 0; i < state_->columns.size(); ++i) {
     std::copy_n(sources[i], state_->columns[i].block.size(), state_->columns[i].block.data());
-    state_->to_data_units(state_->columns[i]);
     State::leave_out_ignored(state_->columns[i]);
   }
   state_->hand_over();
@@ -183,12 +179,7 @@ void PredictionFile::finish() {
   if (state_->samples < state_->spec.samples) state_->write_subset();
   state_->file->close();
   state_->file.reset();
-  std::error_code error;
-  std::filesystem::rename(state_->aside, state_->path, error);
-  if (error)
-    throw Error(Fault::data, "cannot write '" + state_->path + "': " + error.message(),
-                "choose another path with --predictions");
-  state_->finished = true;
+  state_->partial->finish();
 }
 
 }  // namespace lockstep::trainer

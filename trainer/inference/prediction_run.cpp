@@ -5,6 +5,7 @@
 
 #include "core/error.h"
 #include "data/io/utf8.h"
+#include "data/schema/statistics.h"
 #include "data/schema/tensor_access.h"
 #include "data/text/text_reader.h"
 #include "data/text/tokenizer.h"
@@ -59,7 +60,9 @@ PredictionSpec form_of(const data::LoaderSpec& spec, const data::SampleSchema& s
                       .units = spec.target_units,
                       .numbered_by = std::string(samples.numbered_by()),
                       .samples = samples.size(),
-                      .multi_label = head.multi_label};
+                      .multi_label = head.multi_label,
+                      .has_origins = !samples.origin(0).name.empty()};
+  if (data::exceeds_f32_precision(spec.target_offset, spec.target_scale)) form.offset = spec.target_offset;
   if (!head.multi_label) return form;
   const std::vector<std::int64_t>& output = head.output.extents();
   const bool labelled = has_label_axis(head.output);
@@ -83,13 +86,14 @@ void softmax(std::span<float> scores, std::size_t points) {
   }
 }
 
-/// Undoes the normalisation of numbers [channels, ...].
+/// Undoes the normalisation of numbers [channels, ...], but for a PredictionSpec::offset.
 void to_data_units(std::span<float> numbers, const data::LoaderSpec& spec) {
   const std::size_t channels = spec.target_scale.size();
+  const bool is_wide = data::exceeds_f32_precision(spec.target_offset, spec.target_scale);
   for (std::size_t i = 0; channels > 0 && i < numbers.size(); ++i) {
     const std::size_t channel = i / (numbers.size() / channels);
     numbers[i] = static_cast<float>(static_cast<double>(numbers[i]) * spec.target_scale[channel] +
-                                    spec.target_offset[channel]);
+                                    (is_wide ? 0 : spec.target_offset[channel]));
   }
 }
 

@@ -2,35 +2,8 @@
 
 #include <cerrno>
 #include <cstring>
-#include <filesystem>
-#include <system_error>
-#include <utility>
-
-#include "core/error.h"
-#include "core/system/output.h"
 
 namespace lockstep::trainer {
-
-PartialFile::PartialFile(std::string path) : path_(std::move(path)) {
-  check_replaceable(temporary_path(), Fault::data);
-}
-
-PartialFile::~PartialFile() {
-  std::error_code ignored;
-  if (!finished_) std::filesystem::remove(temporary_path(), ignored);
-}
-
-void PartialFile::fail(const std::string& reason) const {
-  throw Error(Fault::data, "cannot write '" + path_ + "': " + reason, "choose another path with --output");
-}
-
-void PartialFile::finish() {
-  sync_path(temporary_path(), Fault::data);
-  std::error_code failure;
-  std::filesystem::rename(temporary_path(), path_, failure);
-  if (failure) fail(failure.message());
-  finished_ = true;
-}
 
 TextOutput::TextOutput(const std::string& path)
     : partial_(path), file_(partial_.temporary_path(), std::ios::binary) {
@@ -53,7 +26,10 @@ void TextOutput::finish() {
 }
 
 ArrayOutput::ArrayOutput(const std::string& path, const PredictionSpec& form)
-    : partial_(path), file_(data::Hdf5File::create(partial_.temporary_path())), samples_(form.samples) {
+    : partial_(path),
+      file_(data::Hdf5File::create(partial_.temporary_path())),
+      has_origins_(form.has_origins),
+      samples_(form.samples) {
   file_.set_attribute("/", "format", "lockstep answers 1");
   if (!form.classes.empty()) file_.write_texts("/class_names", form.classes);
   if (!form.numbered_by.empty())
@@ -64,15 +40,18 @@ std::int64_t ArrayOutput::add(const data::Origin& origin) {
   constexpr std::size_t kOriginsPerWrite = 4096;
   if (files_.size() == kOriginsPerWrite) flush_origins();
   files_.push_back(origin.file);
+  names_.push_back(origin.name);
   numbers_.push_back(origin.number);
   return flushed_ + std::ssize(files_) - 1;
 }
 
 void ArrayOutput::flush_origins() {
   file_.write_texts("/file", files_, flushed_, samples_);
+  if (has_origins_) file_.write_texts("/origin", names_, flushed_, samples_);
   if (number_array_) number_array_->write_rows(flushed_, std::ssize(numbers_), flat(std::span(numbers_)));
   flushed_ += std::ssize(files_);
   files_.clear();
+  names_.clear();
   numbers_.clear();
 }
 

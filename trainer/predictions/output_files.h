@@ -1,5 +1,4 @@
-// The files that predictions are streamed to. Each is written as NAME.partial and gets its name in finish().
-// After an error, the destructor removes it, and an earlier file of that name is untouched.
+// The files that predictions are streamed to. Each gets its name in finish().
 #pragma once
 
 #include <cstdint>
@@ -9,29 +8,10 @@
 #include <vector>
 
 #include "data/hdf5/hdf5_file.h"
-#include "data/hdf5/output_lock.h"
+#include "data/io/partial_file.h"
 #include "trainer/predictions/prediction_writer.h"
 
 namespace lockstep::trainer {
-
-class PartialFile {
- public:
-  explicit PartialFile(std::string path);
-  PartialFile(const PartialFile&) = delete;
-  PartialFile& operator=(const PartialFile&) = delete;
-  ~PartialFile();
-
-  [[nodiscard]] std::string temporary_path() const { return path_ + ".partial"; }
-  /// Flushes the closed file to the disk and renames it. Throws Fault::data.
-  void finish();
-  /// Throws Fault::data, naming the file.
-  [[noreturn]] void fail(const std::string& reason) const;
-
- private:
-  std::string path_;
-  data::OutputLock lock_{path_};
-  bool finished_ = false;
-};
 
 /// All methods throw Fault::data as soon as a write fails.
 class TextOutput {
@@ -43,7 +23,7 @@ class TextOutput {
  private:
   void check() const;
 
-  PartialFile partial_;
+  data::PartialFile partial_;
   std::ofstream file_;
 };
 
@@ -61,10 +41,11 @@ class ArrayOutput {
  private:
   void flush_origins();
 
-  PartialFile partial_;
+  data::PartialFile partial_;
   data::Hdf5File file_;
+  bool has_origins_;
   std::int64_t samples_, flushed_ = 0;
-  std::vector<std::string> files_;
+  std::vector<std::string> files_, names_;
   std::vector<std::int64_t> numbers_;
   std::optional<data::Hdf5Array> number_array_;
 };

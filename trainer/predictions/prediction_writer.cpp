@@ -32,6 +32,13 @@ const AnswerFormat& format_of(const std::string& path) {
 
 }  // namespace
 
+std::vector<double> PredictionSpec::numbers(std::span<const float> values) const {
+  std::vector<double> all(values.begin(), values.end());
+  for (std::size_t i = 0; !offset.empty() && i < all.size(); ++i)
+    all[i] += offset[i / (all.size() / offset.size())];
+  return all;
+}
+
 void check_prediction_path(const std::string& path) {
   if (path.empty()) return;
   static_cast<void>(format_of(path));

@@ -21,6 +21,12 @@ struct PredictionSpec {
   std::string numbered_by;           ///< as data::UnlabelledSamples
   std::int64_t samples = 0;
   bool multi_label = false;  ///< the classes are independent labels, of which any number may apply
+  bool has_origins = false;  ///< the samples have an Origin::name
+  /// Per channel, if f32 cannot resolve the predictions: the mean, which the values given to add() then lack.
+  std::vector<double> offset = {};
+
+  /// The values of a regression in the units of the data.
+  [[nodiscard]] std::vector<double> numbers(std::span<const float> values) const;
 
   /// One class, or one number.
   [[nodiscard]] bool single() const noexcept { return shape.count() == 1; }

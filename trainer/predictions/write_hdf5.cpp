@@ -23,7 +23,7 @@ class Hdf5Writer final : public PredictionWriter {
     data::Hdf5File& file = output_.file();
     const Shape rows = with_first(form_.samples, form_.shape);
     if (form_.classes.empty()) {
-      values_ = file.make_dataset("/prediction", Dtype::f32, rows);
+      values_ = file.make_dataset("/prediction", form_.offset.empty() ? Dtype::f32 : Dtype::f64, rows);
       if (!form_.units.empty()) file.set_attribute("/prediction", "units", form_.units);
       return;
     }
@@ -36,7 +36,7 @@ class Hdf5Writer final : public PredictionWriter {
 
   void add(const data::Origin& origin, std::span<const float> values) override {
     const std::int64_t row = output_.add(origin);
-    std::vector<float> numbers(values.begin(), values.end());
+    std::vector<double> numbers = form_.numbers(values);
     values_->write_rows(row, 1, flat(std::span(numbers)));
     if (classes_ && form_.multi_label) {
       std::vector<std::uint8_t> labels(values.size());

@@ -64,6 +64,7 @@ class CsvWriter final : public LineWriter {
     if (!form_.classes.empty() && !form_.multi_label) names.emplace_back("probability");
     if (all_told())
       for (const std::string& name : form_.classes) names.push_back("p(" + name + ")");
+    if (form_.has_origins) names.emplace_back("origin");
     put(csv_line(names));
   }
 
@@ -77,8 +78,12 @@ class CsvWriter final : public LineWriter {
       cells.push_back(form_.classes[best]);
       cells.push_back(fmt::format("{}", values[best]));
     }
-    if (form_.classes.empty() || all_told())
+    if (!form_.offset.empty()) {
+      for (const double value : form_.numbers(values)) cells.push_back(fmt::format("{}", value));
+    } else if (form_.classes.empty() || all_told()) {
       for (const float value : values) cells.push_back(fmt::format("{}", value));
+    }
+    if (form_.has_origins) cells.push_back(origin.name);
     put(csv_line(cells));
   }
 };
@@ -91,13 +96,14 @@ class JsonWriter final : public LineWriter {
     Json line{{"file", origin.file}};
     if (!form_.numbered_by.empty()) line[form_.numbered_by] = origin.number;
     if (form_.classes.empty()) {
-      line["prediction"] = form_.single() ? Json(values.front()) : Json(values);
+      line["prediction"] = form_.single() ? Json(form_.numbers(values).front()) : Json(form_.numbers(values));
     } else {
       const auto told = top_classes(values, all_told() ? values.size() : kLikeliestTold);
       line["prediction"] = form_.multi_label ? Json(labels_in(values)) : Json(form_.classes[told.front()]);
       if (!form_.multi_label) line["probability"] = values[told.front()];
       for (const std::size_t each : told) line["probabilities"][form_.classes[each]] = values[each];
     }
+    if (form_.has_origins) line["origin"] = origin.name;
     put(line.dump(-1, ' ', false, Json::error_handler_t::replace) + '\n');
   }
 };

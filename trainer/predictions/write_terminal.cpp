@@ -29,10 +29,12 @@ class TerminalWriter final : public PredictionWriter {
   void add(const data::Origin& origin, std::span<const float> values) override {
     std::string place = excerpt(origin.file);
     if (!form_.numbered_by.empty()) place += fmt::format(", {} {}", form_.numbered_by, origin.number);
+    if (form_.has_origins) place = excerpt(origin.name);
     place_width_ = std::max(place_width_, place.size());
-    std::printf("%s\n", fmt::format("{:<{}}  {}", place, place_width_,
-                                    form_.classes.empty() ? number_text(values) : class_text(values))
-                            .c_str());
+    std::printf("%s\n",
+                fmt::format("{:<{}}  {}", place, place_width_,
+                            form_.classes.empty() ? number_text(form_.numbers(values)) : class_text(values))
+                    .c_str());
   }
   void finish() override {}
 
@@ -61,9 +63,10 @@ class TerminalWriter final : public PredictionWriter {
     return shares;
   }
 
-  [[nodiscard]] std::string number_text(std::span<const float> numbers) const {
+  [[nodiscard]] std::string number_text(const std::vector<double>& numbers) const {
     const std::string units = form_.units.empty() ? "" : " " + form_.units;
-    if (form_.shape.count() <= kNumbersShown) return fmt::format("{:.6g}{}", fmt::join(numbers, "  "), units);
+    if (form_.shape.count() <= kNumbersShown)
+      return fmt::format("{:.{}g}{}", fmt::join(numbers, "  "), form_.offset.empty() ? 6 : 14, units);
     const auto [least, most] = std::ranges::minmax(numbers);
     const double sum = std::accumulate(numbers.begin(), numbers.end(), 0.0);
     return fmt::format("{} from {:.6g} to {:.6g}, mean {:.6g}{}", form_.shape.text(), least, most,

@@ -21,7 +21,7 @@
 #include "core/json_text.h"
 #include "core/system/input_file.h"
 #include "data/hdf5/output_file.h"
-#include "data/hdf5/output_lock.h"
+#include "data/io/partial_file.h"
 
 static_assert(std::endian::native == std::endian::little, "safetensors is little-endian, and so are we");
 
@@ -242,13 +242,12 @@ std::map<std::string, std::string> safetensors_facts(const std::string& path) {
 
 void write_safetensors(const std::string& path, const NamedTensors& tensors,
                        const std::map<std::string, std::string>& facts) {
-  const data::OutputLock lock(path);
+  const data::PartialFile partial(path, Fault::checkpoint);
   data::check_output(path, Fault::checkpoint);
   std::string header = header_of(tensors, facts);
   header.resize((header.size() + 7) / 8 * 8, ' ');  // data starts aligned
   const std::uint64_t header_bytes = header.size();
-  const std::string aside = path + ".partial";
-  std::ofstream file(aside, std::ios::binary | std::ios::trunc);
+  std::ofstream file(partial.temporary_path(), std::ios::binary | std::ios::trunc);
   file.write(reinterpret_cast<const char*>(&header_bytes), sizeof header_bytes);
   file.write(header.data(), static_cast<std::streamsize>(header.size()));
   for (const auto& [name, tensor] : tensors) {
@@ -256,14 +255,8 @@ void write_safetensors(const std::string& path, const NamedTensors& tensors,
                static_cast<std::streamsize>(tensor.values.size() * sizeof(float)));
   }
   file.close();
-  std::error_code failure;
-  if (file) std::filesystem::rename(aside, path, failure);
-  if (!file || failure) {
-    const std::string reason = failure ? failure.message() : std::strerror(errno);
-    std::filesystem::remove(aside, failure);
-    throw Error(Fault::checkpoint, fmt::format("cannot write '{}': {}", path, reason),
-                "check that the directory exists, is writable and has free space");
-  }
+  if (!file) partial.fail(std::strerror(errno));
+  partial.finish();
 }
 
 }  // namespace lockstep::trainer

@@ -9,7 +9,7 @@
 #include "core/error.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/output_file.h"
-#include "data/hdf5/output_lock.h"
+#include "data/io/partial_file.h"
 
 namespace lockstep::trainer {
 namespace {
@@ -76,10 +76,10 @@ std::map<std::string, std::string> state_dict_facts(const std::string& path) {
 
 void write_state_dict(const std::string& path, const NamedTensors& tensors,
                       const std::map<std::string, std::string>& facts) {
-  const data::OutputLock lock(path);
+  const data::PartialFile partial(path, Fault::checkpoint);
   data::check_output(path, Fault::checkpoint);
   as_weight_fault([&] {
-    auto file = data::Hdf5File::create(path);
+    auto file = data::Hdf5File::create(partial.temporary_path());
     file.set_attribute("/", "format", "lockstep weights 1");
     for (const auto& [key, text] : facts) file.set_attribute("/", key, text);
     file.make_group(kGroup);
@@ -90,6 +90,7 @@ void write_state_dict(const std::string& path, const NamedTensors& tensors,
     }
     file.close();
   });
+  partial.finish();
 }
 
 }  // namespace lockstep::trainer

@@ -19,9 +19,16 @@ constexpr std::size_t kNamedBeside = 5;  ///< datasets that nobody uses and the 
 
 }  // namespace
 
-void join_halves(std::vector<SplitPart>& parts, std::vector<std::string>& notes) {
+void join_halves(std::vector<SplitPart>& parts, const TensorPair& named, std::vector<std::string>& notes) {
+  const auto holds_only = [](SplitPart& part, const std::string& own, const std::string& other) {
+    return find_tensor(part, own) != nullptr && find_tensor(part, other) == nullptr;
+  };
   std::vector<SplitPart> joined;
   for (SplitPart& next : parts) {
+    for (const auto& [first, second] :
+         {std::pair(named.input, named.target), std::pair(named.target, named.input)})
+      if (!joined.empty() && holds_only(joined.back(), first, second) && holds_only(next, second, first))
+        keep_pair(next, named);  // both files may have auxiliary variables
     const auto in_next = [&](const StoredTensor& each) {
       return find_tensor(next, each.spec.name) != nullptr;
     };

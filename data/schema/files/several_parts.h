@@ -6,11 +6,12 @@
 
 #include "core/config/options.h"
 #include "data/schema/hdf5_samples.h"
+#include "data/schema/tensor_roles.h"
 
 namespace lockstep::data {
 
 /// Some publish images and labels in files of their own: such neighbours become one part.
-void join_halves(std::vector<SplitPart>& parts, std::vector<std::string>& notes);
+void join_halves(std::vector<SplitPart>& parts, const TensorPair& named, std::vector<std::string>& notes);
 
 /// Converts a tensor to one type if the files store it in several. 8-bit tensors are left to be rejected,
 /// because their scale differs.
