@@ -208,6 +208,10 @@ class Hdf5File {
 /// How many files stay open for reading. Further ones are closed, and reopened by name when needed.
 [[nodiscard]] std::size_t max_open_hdf5_files();
 
+/// Closes the files that are open for reading until they are needed again. That frees HDF5's cache, which
+/// keeps several kilobytes for each group that has been opened.
+void release_hdf5_files();
+
 /// "1.10.8": the HDF5 library that the program runs with.
 [[nodiscard]] std::string hdf5_version();
 

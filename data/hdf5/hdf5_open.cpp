@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cstdlib>
 #include <list>
+#include <utility>
 
 #include <sys/resource.h>
 #include <sys/stat.h>
@@ -44,6 +45,11 @@ std::size_t max_open_hdf5_files() {
   rlimit allowed{};
   ::getrlimit(RLIMIT_NOFILE, &allowed);
   return std::clamp<std::size_t>(allowed.rlim_cur / 8, 1, kMostOpen);
+}
+
+void release_hdf5_files() {
+  const Hdf5Guard guard;
+  for (const Hdf5File::State* file : std::exchange(open_files(), {})) file->put_away();
 }
 
 Hdf5Handle open_to_read(const std::string& path) {

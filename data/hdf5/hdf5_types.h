@@ -45,8 +45,10 @@ struct Hdf5File::State {
   mutable Hdf5Handle handle;
   mutable std::set<const Hdf5Array::State*> arrays;  ///< whose datasets are closed with it
 
- private:
+  /// Closes it and its datasets.
   void put_away() const;
+
+ private:
   std::string identity_;  ///< empty: it stays open
 };
 

@@ -209,6 +209,8 @@ Gathering::Gathering(std::vector<std::string> files, const std::vector<std::stri
 }
 
 const Hdf5File& Gathering::file_of(const Match& match) const {
+  constexpr std::int64_t kUsesPerOpening = 4096;
+  if (++uses_ % kUsesPerOpening == 0) release_hdf5_files();
   if (!current_ || current_->path() != files_[match.file]) current_ = Hdf5File::open(files_[match.file]);
   return *current_;
 }

@@ -83,6 +83,7 @@ class Gathering {
   std::int64_t rows_ = 0, samples_per_row_ = 1;
   std::vector<std::string> notes_;
   mutable std::optional<Hdf5File> current_;
+  mutable std::int64_t uses_ = 0;  ///< of file_of()
 };
 
 }  // namespace lockstep::data

@@ -284,7 +284,11 @@ Written import_hdf5(const Options& settings) {
   if (settings.given("sample_axes") || settings.given("held_back") || settings.boolean("samples_last"))
     throw Error(Fault::config, "sample_axes, samples_last and held_back require tensors to be set",
                 "select the HDF5 datasets, for example --tensors '[field=/trefht]'");
-  return import_samples(settings, true);
+  try {
+    return import_samples(settings, true);
+  } catch (const Error& error) {
+    throw with_contents(error, settings.texts("input"));
+  }
 }
 
 }  // namespace

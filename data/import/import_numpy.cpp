@@ -14,6 +14,7 @@
 #include "data/import/accounting.h"
 #include "data/import/import_samples.h"
 #include "data/import/tools.h"
+#include "data/schema/files/contents_hint.h"
 #include "data/split_names.h"
 #include "data/tensor_names.h"
 
@@ -242,7 +243,9 @@ Written import_numpy(const Options& settings) {
     if (files.size() > 1)
       for (std::string& note : source_notes(arrays)) written.notes.push_back(std::move(note));
     return skipped.report(written);
-  } catch (const Error& error) {
+  } catch (const Error& cause) {
+    const Error error =
+        with_contents(cause, {copy.path()}, "select arrays with --tensors '[input=ARRAY, label=ARRAY]'");
     throw Error(error.fault(), with_input_names(error.what()), with_input_names(error.hint()));
   }
 }

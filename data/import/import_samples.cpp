@@ -13,7 +13,6 @@
 #include "data/loader/loader.h"
 #include "data/schema/boxes/box_targets.h"
 #include "data/schema/boxes/labelled_share.h"
-#include "data/schema/files/contents_hint.h"
 #include "data/schema/scales.h"
 #include "data/schema/split_location.h"
 #include "data/schema/split_tensors.h"
@@ -248,7 +247,7 @@ std::vector<std::int32_t> labels_of(const Dataset& dataset, int target) {
   return labels;
 }
 
-Written import_samples(const Options& settings, bool keeps_origins) try {
+Written import_samples(const Options& settings, bool keeps_origins) {
   SkippedInputs skipped;
   ReadingOptions how{.settings = reading_settings(settings)};
   const std::vector<PlannedSplit> plan = plan_splits(settings, skipped, how.note);
@@ -285,8 +284,6 @@ Written import_samples(const Options& settings, bool keeps_origins) try {
   for (const TensorSpec& tensor : trained->sample())
     written.origins[tensor.name] = trained->fact(kOriginPrefix + tensor.name);
   return skipped.report(written);
-} catch (const Error& error) {
-  throw with_contents(error, settings.texts("input"));
 }
 
 }  // namespace lockstep::data

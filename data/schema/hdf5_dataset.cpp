@@ -12,7 +12,6 @@
 #include "data/elements.h"
 #include "data/image/image_tree.h"
 #include "data/schema/cf/cf_conventions.h"
-#include "data/schema/files/contents_hint.h"
 #include "data/schema/files/file_survey.h"
 #include "data/schema/hdf5_samples.h"
 #include "data/schema/open_samples.h"
@@ -208,10 +207,8 @@ void Hdf5Samples::require_same_tensors(const SplitPart& part) const {
       fmt::format("'{}' and '{}' contain different tensors in split '{}': {} in the first, {} in the second",
                   parts_.front().file.path(), part.file.path(), split_, tensors_text(parts_.front()),
                   tensors_text(part)),
-      fmt::format("use the same tensors, dtypes and shapes in all files of a dataset; an input file is "
-                  "joined only with the "
-                  "next file, and not with data.sample_axes=0; {}",
-                  kOtherLayoutsHint));
+      "use the same tensors, dtypes and shapes in all files of a dataset; an input file is joined only with "
+      "the next file, and with data.sample_axes=0 each sample must be in one file");
 }
 
 void Hdf5Samples::read_on_demand(std::vector<std::string> paths, PartOpener open) {

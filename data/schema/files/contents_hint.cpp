@@ -44,7 +44,7 @@ bool has_usual_pair(const Hdf5File& file, const std::string& split) {
 
 }  // namespace
 
-std::string contents_hint(const std::string& path) try {
+std::string contents_hint(const std::string& path, const char* pattern) try {
   const Hdf5File file = Hdf5File::open(expand_globs({path}).front());
   if (file.attribute("/", "format") || has_usual_pair(file, "/") || has_usual_pair(file, "train")) return {};
   for (const std::string& group : splits_of(file))
@@ -56,19 +56,19 @@ std::string contents_hint(const std::string& path) try {
   std::vector<std::string> lines;
   list_contents(file, "", lines);
   return fmt::format(
-      "'{}' begins with (`lockstep data info` lists everything):\n    {}\n  `lockstep data import hdf5` "
-      "selects samples "
-      "with --tensors '[input=SOURCE, label=SOURCE]', or target= for regression. A source is /DATASET, "
-      "/DATASET/MEMBER or /OBJECT@ATTRIBUTE; * matches any name, label=* takes that name as the class, and + "
-      "joins columns.\n  {}",
-      file.path(), fmt::join(lines, "\n    "), kOtherLayoutsHint);
+      "'{}' begins with (`lockstep data info` lists everything):\n    {}\n  hint: {}\n  hint: for other "
+      "layouts, such as a "
+      "file per variable or an array per class in several files, read the data in a model file's dataset(): "
+      "see 'Other layouts' in docs/guides/importing-data.md",
+      file.path(), fmt::join(lines, "\n    "), pattern);
 } catch (const Error&) {  // the caller has a better one
   return {};
 }
 
-Error with_contents(const Error& error, const std::vector<std::string>& files) {
-  const std::string contents = contents_hint(files.front());
-  return contents.empty() ? error : Error(error.fault(), error.what(), error.hint() + "\n  " + contents);
+Error with_contents(const Error& error, const std::vector<std::string>& files, const char* pattern) {
+  const std::string contents = contents_hint(files.front(), pattern);
+  return contents.empty() ? error
+                          : Error(error.fault(), error.what(), error.hint() + "\n  hint: " + contents);
 }
 
 }  // namespace lockstep::data

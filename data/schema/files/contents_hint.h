@@ -8,14 +8,18 @@
 
 namespace lockstep::data {
 
-inline constexpr const char* kOtherLayoutsHint =
-    "for a layout that the importer cannot express, read the files in a model file's dataset(): see 'Other "
-    "layouts' in docs/guides/importing-data.md";
+inline constexpr const char* kHdf5Pattern =
+    "`lockstep data import hdf5` selects samples with --tensors '[input=SOURCE, label=SOURCE]', or target= "
+    "for regression. "
+    "A source is /DATASET, /DATASET/MEMBER or /OBJECT@ATTRIBUTE; * matches any name, label=* takes that name "
+    "as the class, and + joins columns";
 
-/// Empty if the file is Lockstep's own, has an input and a target with the usual names, or cannot be read.
-[[nodiscard]] std::string contents_hint(const std::string& path);
+/// What the file holds, and `pattern`. Empty if the file is Lockstep's own, has an input and a target with
+/// the usual names, or cannot be read.
+[[nodiscard]] std::string contents_hint(const std::string& path, const char* pattern = kHdf5Pattern);
 
 /// Returns `error` with the contents_hint() of the first of `files`.
-[[nodiscard]] Error with_contents(const Error& error, const std::vector<std::string>& files);
+[[nodiscard]] Error with_contents(const Error& error, const std::vector<std::string>& files,
+                                  const char* pattern = kHdf5Pattern);
 
 }  // namespace lockstep::data
