@@ -34,6 +34,10 @@ INTERFACE = (
 classes: dict[str, Any] = {}  # by the value of compress.own.class
 
 
+class CompressorError(LockstepError):
+    """A fault of the class. The stack of the script that has led to the call does not matter."""
+
+
 def register(compressor: Any, name: str = "") -> str:
     """Returns the value of compress.own.class that selects this class or object."""
     kind = compressor if isinstance(compressor, type) else type(compressor)
@@ -116,10 +120,9 @@ class OwnCompressor:
                 torch.cuda.default_generators[each.index].manual_seed(self.seed)
             try:
                 yield
-            except LockstepError:
-                raise
-            except Exception as error:
-                raise as_error(error, CONFIG, f"the compressor {self.name} raised ") from None
+            except Exception as raised:
+                error = as_error(raised, CONFIG, f"the compressor {self.name} raised ")
+                raise CompressorError(error.message, error.hint, error.status) from None
 
     def _error(self, tensor: str, problem: str, hint: str = INTERFACE) -> LockstepError:
         return LockstepError(f"the compressor {self.name}, for '{tensor}': {problem}", hint)

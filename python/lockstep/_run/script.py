@@ -14,6 +14,7 @@ import types
 
 from .._base.library import COMMUNICATION, CONFIG, LockstepError
 from .._base.messages import with_traceback
+from .._base.own_compressor import CompressorError
 from .._base.torch_private import nccl_has_failed
 from .exits import status_of
 
@@ -91,6 +92,8 @@ def describe(raised: BaseException, backend_failure: LockstepError | None) -> Lo
             status = status_of(raised) or 1
             return LockstepError(f"{OWN_EXIT} with status {raised.code}", status=status)
         return LockstepError(f"{OWN_EXIT}: {raised.code}", status=1)
+    if isinstance(raised, CompressorError):
+        return raised
     if isinstance(raised, LockstepError) and not _passed_through_script(raised):
         return raised
     # PyTorch's futures turn the backend's error into a RuntimeError that only quotes it.
