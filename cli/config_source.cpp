@@ -38,10 +38,11 @@ ConfigSource ConfigSource::recipe(const std::string& file) {
   source.file_ = file;
   source.text_ = read_config_text(file);
   keep_piped_text(file, source.text_);
+  // The comments are the origins, which would otherwise be lines of the Python file.
   if (file.ends_with(".py"))
     source.text_ = "model: {name: torch, torch: {file: " + to_text(YamlScalar{file, true}) +
-                   "}}\noptimizer:\n  name: adamw # automatic\nrate:\n  peak: 0.001 # automatic\n"
-                   "batch: {per_rank: 32}\ntrain: {epochs: 10}\n";
+                   "}} # automatic\noptimizer: {name: adamw} # automatic\nrate: {peak: 0.001} # automatic\n"
+                   "batch: {per_rank: 32} # automatic\ntrain: {epochs: 10} # automatic\n";
   return source;
 }
 
@@ -61,8 +62,8 @@ Config ConfigSource::resolve(const std::vector<std::string>& typed,
   overrides.insert(overrides.end(), typed.begin(), typed.end());
   overrides.insert(overrides.end(), last.begin(), last.end());
   // The defaults of a Python file give way to the settings that they would conflict with.
-  for (const auto& [key, reset] :
-       {std::pair{"batch.global", "batch.per_rank=0"}, {"train.steps", "train.epochs=0"}})
+  for (const auto& [key, reset] : {std::pair{"batch.global", "batch.per_rank=0 # automatic"},
+                                   {"train.steps", "train.epochs=0 # automatic"}})
     if (file_.ends_with(".py") && sets_key(overrides, key)) overrides.insert(overrides.begin(), reset);
   overrides = trainer::protect_own_data(text_, file_, std::move(overrides));
   const Config config = Config::parse(text_, file_, overrides, trainer::config_schema());

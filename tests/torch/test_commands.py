@@ -7,7 +7,7 @@ import numpy
 import pytest
 import torch
 from conftest import DEVICE, PROGRAM, launch
-from harness import Plain, assert_weights, hashes
+from harness import Plain, assert_weights, hashes, overrides
 
 FROZEN = "def model(task): return network(nn.Linear(16, 16).requires_grad_(False))"
 
@@ -332,6 +332,13 @@ def test_dry_run_counts_flops_and_orders_gradients(project):
     )
     assert re.findall(r"^(\d)\.weight", log, re.MULTILINE) == ["2", "0"]
     assert not (project.path / "runs").exists()
+
+
+def test_dry_run_cites_no_line_of_a_model_file_for_its_defaults(project, warm_python):
+    settings = f"model.torch.python={warm_python}", "train.steps=5"
+    log = project("train", "net.py", "--dry-run", *overrides(settings))
+    assert "per_rank: 32  # automatic" in log and "epochs: 0  # automatic" in log
+    assert "# net.py:" not in log
 
 
 def test_forecast_doctor_and_slurm(project):
