@@ -19,7 +19,10 @@ namespace {
 std::string gap_text(const Study& study, const Estimate& gap) {
   if (std::isnan(gap.value)) return "-";
   const int decimals = static_cast<int>(std::clamp(std::ceil(1 - std::log10(tolerance_of(study))), 0.0, 9.0));
-  const auto text = [&](double value) { return fmt::format("{:+.{}f}", value, decimals); };
+  const auto text = [&](double value) {
+    const bool rounds_to_zero = std::abs(value) < 0.5 * std::pow(10, -decimals);
+    return fmt::format("{:+.{}f}", rounds_to_zero ? 0 : value, decimals);
+  };
   return text(gap.value) +
          (std::isnan(gap.low) ? "" : fmt::format(" ({} to {})", text(gap.low), text(gap.high)));
 }

@@ -66,7 +66,7 @@ TEST(Choice, TakesTheFastestSettingThatKeepsTheLoss) {
   EXPECT_EQ(
       choice_text(made.study),
       "Use --set compress.name=good. It reaches the target 2.00 (2.00 to 2.00) times as fast, with a gap of "
-      "+0.002 (-0.000 to +0.004) in the validation loss.");
+      "+0.002 (+0.000 to +0.004) in the validation loss.");
   const std::string text = terminal_text(study_report(made.study));
   EXPECT_TRUE(holds(text, "+0.055 (+0.043 to +0.067)  rejected") && holds(text, "dropped: saves under 10 %"))
       << text;
