@@ -4,7 +4,9 @@ The links are so slow that the outcome does not depend on the machine's speed.
 """
 
 import json
+import shutil
 import statistics
+from pathlib import Path
 
 import pytest
 import torch
@@ -161,6 +163,12 @@ def test_choice_for_a_model_file_undoes_its_own_settings(lockstep, warm_python, 
 def test_rejected(lockstep, tmp_path, arguments, message):
     (tmp_path / "train.py").write_text(SCRIPT)
     assert message in lockstep("scale", *arguments.split(), "--", "train.py", status=2)
+
+
+def test_progress_names_a_training_by_its_settings_alone(scale, tmp_path):
+    shutil.copy(Path(__file__).parent / "nets/compressors.py", tmp_path / "mine.py")
+    said = scale("-n 2 --set train.until.loss=9 --sweep compress.name=mine.py:Sign -- train.py")
+    assert "\nranks=2,compress.name=mine.py:Sign,seed=0  reached" in said
 
 
 def test_scripts_own_hook_is_a_candidate(scale, tmp_path):

@@ -232,11 +232,16 @@ void save_study(const Study& study, const std::string& folder) {
   write_output(folder + "/scaling.json", study_text(study));
 }
 
-std::string point_directory(const Point& point) {
-  constexpr std::size_t kLongestName = 200;
+std::string point_name(const Point& point) {
   std::string text = "ranks=" + std::to_string(point.ranks) + batch_text(point, ",batch=");
   for (const std::string& setting : point.settings) text += "," + setting;
-  if (!point.compressor_hash.empty()) text += "," + point.compressor_hash;
+  return text;
+}
+
+std::string point_directory(const Point& point) {
+  constexpr std::size_t kLongestName = 200;
+  const std::string text =
+      point_name(point) + (point.compressor_hash.empty() ? "" : "," + point.compressor_hash);
   const std::string name = slurm::folder_name(text).substr(0, kLongestName);
   return name == text ? name : name + "-" + std::to_string(std::hash<std::string>()(text) % 1'000'000);
 }
@@ -251,7 +256,7 @@ void record_failure(const Error& error, const Rounds& rounds, Point& point, cons
                     std::vector<Error>& failures) {
   point.failure = error.what();
   save_study(study, rounds.folder);
-  std::printf("skipping %s after a failure\n", point_directory(point).c_str());
+  std::printf("skipping %s after a failure\n", point_name(point).c_str());
   std::fflush(stdout);
   const bool is_candidate = study.chooses && &point != &study.points[study.curves.front().points.front()];
   const bool is_unfit = error.fault() == Fault::config || error.fault() == Fault::diverged;

@@ -56,7 +56,9 @@ void print_choice_plan(const Rounds& rounds, const Study& study);
 [[nodiscard]] bool train_to_target(const Rounds& rounds, const trainer::SignalWatch& signals, Study& study,
                                    std::vector<Error>& failures);
 
-/// A directory name: "ranks=2,batch=64,compress.name=int8".
+/// "ranks=2,batch=64,compress.name=int8".
+[[nodiscard]] std::string point_name(const Point& point);
+/// That name as one of a directory, with a hash of what it cannot hold.
 [[nodiscard]] std::string point_directory(const Point& point);
 /// `arguments`, followed by each of `settings` as --set.
 [[nodiscard]] std::vector<std::string> with_settings(std::vector<std::string> arguments,

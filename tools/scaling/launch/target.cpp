@@ -85,8 +85,7 @@ class Training {
         point_(point),
         seed_(static_cast<std::int64_t>(number_setting(study.training, point.settings, "run.seed")) +
               std::ssize(point.target_runs)),
-        name_(point_directory(point) + ",seed=" + std::to_string(seed_)),
-        directory_(fs::path(rounds.folder) / kTrainingsDirectory / name_) {}
+        directory_(fs::path(rounds.folder) / kTrainingsDirectory / with_seed(point_directory(point))) {}
 
   /// Returns nothing if it is interrupted.
   std::optional<TargetRun> run(const trainer::SignalWatch& signals) {
@@ -110,12 +109,16 @@ class Training {
                   "the training in '" + directory_.string() + "' ended without a result",
                   "see launch.log there");
     result->seed = seed_;
-    std::printf("%s  %s\n", name_.c_str(), outcome_text(*result).c_str());
+    std::printf("%s  %s\n", with_seed(point_name(point_)).c_str(), outcome_text(*result).c_str());
     std::fflush(stdout);
     return result;
   }
 
  private:
+  [[nodiscard]] std::string with_seed(const std::string& name) const {
+    return name + ",seed=" + std::to_string(seed_);
+  }
+
   [[nodiscard]] std::vector<std::string> arguments() const {
     if (study_.script) return script_arguments(*study_.script, rounds_, point_, directory_, seed_);
     std::vector<std::string> settings = training_settings(point_);
@@ -169,7 +172,6 @@ class Training {
   Study& study_;
   const Point& point_;
   std::int64_t seed_;
-  std::string name_;
   fs::path directory_;
   bool settled_ = false;
 };
