@@ -75,7 +75,11 @@ def load(name: str) -> Any:
 
 
 def _checksum(tensor: Tensor) -> int:
-    return int(tensor.contiguous().view(torch.int32).sum(dtype=torch.int32)) % 2**31
+    """Returns a hash of the bits, which also depends on their places."""
+    bits = tensor.view(torch.int32).flatten(1)
+    sums = torch.cat([bits.sum(0), bits.sum(1)])
+    weighted = sums * torch.arange(1, len(sums) + 1, device=sums.device)
+    return int(weighted.sum()) % (2**31 - 1)  # modulo 2**31, it would miss the signs
 
 
 def _packed(state: object) -> bytes:
@@ -161,9 +165,14 @@ class OwnCompressor:
                     name, f"the payload has a {type(part).__name__}, not a dense tensor"
                 )
         own = Encoded(context, is_list, value)
-        parts = [each.to(value.device) for each in parts]
+        # Without the copies, a part of one element could have any stride, and the class could
+        # overwrite a part or its result in a later call.
+        parts = [
+            torch.empty(each.shape, dtype=each.dtype, device=value.device).copy_(each)
+            for each in parts
+        ]
         decoded = self._decompress(name, [each.clone() for each in parts], own)
-        self.encoded[name] = own._replace(decoded=decoded)
+        self.encoded[name] = own._replace(decoded=decoded.clone())
         if is_first:  # a checkpoint would fail much later
             self._state_of(name)
         return parts
@@ -185,7 +194,7 @@ class OwnCompressor:
                 value -= self.encoded[name].decoded
                 data += parts
         data.insert(0, torch.tensor([len(header), *header], dtype=torch.int32, device=device))
-        self.message = torch.cat([each.contiguous().view(-1).view(torch.uint8) for each in data])
+        self.message = torch.cat([each.view(-1).view(torch.uint8) for each in data])
         return self.message
 
     def _tensors_in(self, message: Tensor, sender: int) -> Iterator[Tensor]:

@@ -63,6 +63,34 @@ class ScaleInContext:
         return payload * scale
 
 
+class PlacesInContext:
+    def compress(self, tensor):
+        places = tensor.abs() == tensor.abs().amax(1, keepdim=True)
+        return tensor[places], places
+
+    def decompress(self, payload, places):
+        return torch.zeros(places.shape).masked_scatter(places, payload)
+
+
+class SignsInContext:
+    def compress(self, tensor):
+        return tensor.abs(), tensor.sign()
+
+    def decompress(self, payload, signs):
+        return payload * signs
+
+
+class Frugal:
+    """It decodes into one buffer, and its scale is a column of one element."""
+
+    def compress(self, tensor):
+        self.buffer = torch.empty_like(tensor)
+        return [tensor.sign(), tensor.abs().mean().repeat(1, 2)[:, 0]], None
+
+    def decompress(self, payload, _):
+        return torch.mul(*payload, out=self.buffer)
+
+
 class Raises(Sign):
     def compress(self, tensor):
         return tensor.no_such_method()
