@@ -112,6 +112,40 @@ def test_model_file_equals_a_simulation(project):
     assert (project.path / "run/torch-code/mine.py").exists()
 
 
+@pytest.mark.parametrize(
+    ("own", "built_in"), [("TopK", ["topk", "compress.topk.density=0.01"]), ("Sign", ["ef_sign"])]
+)
+def test_class_reaches_the_loss_of_the_built_in_compressor(project, own, built_in):
+    """The built-in top-k needs the density of the class, because its default is ten times that."""
+    project.write(
+        """
+        def pairs(split):
+            inputs = torch.randn(960, 60, generator=torch.Generator().manual_seed(len(split)))
+            return inputs, inputs[:, :3].argmax(1)
+        def model(task):
+            return nn.Sequential(nn.Linear(60, 100), nn.Tanh(), nn.Linear(100, 3))
+        """
+    )
+    project.unset("optimizer")
+    recipe = "optimizer=sgd optimizer.sgd.momentum=0 rate.peak=0.2 rate_shape=cosine".split()
+    recipe += (
+        "batch.global=96 train.steps=80 compress.exact_steps=0 compress.min_elements=1".split()
+    )
+
+    def loss(seed, name, *settings):
+        settings = *recipe, f"run.seed={seed}", f"compress.name={name}", *settings
+        project.train(*settings, run=(run := f"{name[-4:]}-{seed}"), ranks=3)
+        return project.read(f"{run}/evaluation.json")["eval"]["loss"]
+
+    expected = [loss(seed, *built_in) for seed in range(3)]
+    found = [loss(seed, f"mine.py:{own}", FEEDBACK) for seed in range(3)]
+    assert max(expected) < 0.5  # it begins at 1.1
+    if own == "TopK":
+        assert found == pytest.approx(expected, abs=1e-4)
+    else:  # ef_sign also compresses the mean, so the class may be better
+        assert sum(found) / 3 <= max(expected)
+
+
 def test_time_on_the_link_counts_as_a_wait(project):
     settings = "compress.name=mine.py:Sign", "compress.min_elements=1", "debug.link=0.2Mbit,50us"
     for rule in (
@@ -197,7 +231,9 @@ def test_first_call_names_the_fault_of_a_class(scripts):
         """
         import lockstep, mine, torch
         from lockstep._base.own_compressor import OwnCompressor, register
-        for name in "Flat Half NumberInPayload ScaleInContext Raises KeepsFunction".split():
+        in_context = "ScaleInContext PlacesInContext SignsInContext"
+        for name in f"Flat Half NumberInPayload {in_context} Raises KeepsFunction".split():
+            torch.manual_seed(0)
             ranks = [OwnCompressor(register(getattr(mine, name))) for _ in range(2)]
             try:
                 messages = [each.encode({"w": torch.randn(8, 4)}, 0) for each in ranks]
@@ -212,10 +248,19 @@ def test_first_call_names_the_fault_of_a_class(scripts):
         "Half, for 'w': decompress() returned the dtype torch.float16, not torch.float32",
         "NumberInPayload, for 'w': the payload has a float",
         "ScaleInContext, for 'w': the ranks decode the payload of rank 1 differently",
+        "PlacesInContext, for 'w': the ranks decode the payload of rank 1 differently",
+        "SignsInContext, for 'w': the ranks decode the payload of rank 1 differently",
         "Raises raised AttributeError",
         "KeepsFunction, for 'w': the attributes of its instance cannot be saved",
     ):
         assert text in said
+
+
+def test_class_may_reuse_its_buffer_and_send_strided_tensors(scripts):
+    scripts.write(DDP_SCRIPT, "[step() for _ in range(4)]", SAVE)
+    scripts.run(*sets("compress.name=mine.py:Frugal"), ranks=2)
+    first, second = scripts.saved("weights", 2)
+    assert all(first[name].equal(second[name]) for name in first)
 
 
 def test_faults_end_the_job_with_a_clear_error(scripts, project):
@@ -225,7 +270,9 @@ def test_faults_end_the_job_with_a_clear_error(scripts, project):
         ("mine.py:Missing", "does not define Missing"),
         ("other.py:TopK", "there is no file"),
         ("mine.py", "write FILE.py:Class"),
+        ("mine.py:Raises", "return tensor.no_such_method()"),
     ):
         assert text in scripts.run("--set", f"compress.name={name}", "train.py", ranks=2, status=2)
+        assert scripts.log.count('  File "') == (1 if name == "mine.py:Raises" else 0)
     settings = "compress.name=mine.py:Flat", "compress.min_elements=1"
     assert "returned the shape" in project.train(*settings, run="other", ranks=2, status=2)
