@@ -91,7 +91,8 @@ std::size_t likely_count(const Study& study, const Candidate& candidate, int see
   const std::size_t done = candidate.point->target_runs.size();
   if (candidate.standing != Standing::undecided || !is_worth_training(study, *candidate.point)) return done;
   if (noise_of(study) == Noise::nothing) return std::max<std::size_t>(done, 1);
-  return std::min(static_cast<std::size_t>(seeds), std::max(done, kFewestRepeats) + 1);
+  const std::size_t most = std::max(done, static_cast<std::size_t>(seeds));  // --seeds may have been lowered
+  return std::min(most, std::max(done, kFewestRepeats) + 1);
 }
 
 }  // namespace

@@ -143,12 +143,12 @@ bool has_one_size(const std::vector<Row>& rows) {
   return rows.size() > 1 && std::ranges::count(rows, ranks(rows.front()), ranks) == std::ssize(rows);
 }
 
-/// Returns " (1.2 to 1.5 s)", the range of the times to the target, if there are several trainings.
+/// Returns " (1.2 to 1.5 s)", the range of the times to the target, if several trainings have all reached it.
 std::string seconds_range(const Point& point) {
-  const auto [least, most] = std::ranges::minmax(point.target_runs, {}, &TargetRun::seconds);
-  return point.target_runs.size() < 2
-             ? ""
-             : fmt::format(" ({} to {} s)", amount_text(least.seconds), amount_text(most.seconds));
+  const std::vector<TargetRun>& runs = point.target_runs;
+  if (runs.size() < 2 || !std::ranges::all_of(runs, &TargetRun::reached)) return "";
+  const auto [least, most] = std::ranges::minmax(runs, {}, &TargetRun::seconds);
+  return fmt::format(" ({} to {} s)", amount_text(least.seconds), amount_text(most.seconds));
 }
 
 /// Returns the mean and the range of some values.

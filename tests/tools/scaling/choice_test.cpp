@@ -7,6 +7,7 @@
 #include <random>
 
 #include "tests/tools/scaling/made_study.h"
+#include "tools/scaling/study_figures.h"
 #include "tools/scaling/study_report.h"
 
 namespace lockstep::scaling {
@@ -147,6 +148,14 @@ TEST(Choice, IsUndecidedAfterAFailedCandidate) {
   EXPECT_EQ(choice_text(study), "Undecided: 1 of the 2 candidates could not be compared, after a failure.");
 }
 
+TEST(Choice, FigureGivesNoTimeToTheTargetAfterADivergence) {
+  Study study = MadeChoice({{"none"}, {"int4", 20}}).study;
+  const auto figure = [&] { return study_figures(study, rows_of(study), "").front().svg; };
+  EXPECT_TRUE(holds(figure(), ">int4 ("));
+  study.points[1].target_runs.back() = {.diverged = true};
+  EXPECT_TRUE(holds(figure(), ">int4<"));
+}
+
 TEST(Choice, AdviceNamesTheSourceOfTheNoise) {
   const std::vector<MadeRung> noisy{{"none"}, {"fast", 20, {0.03, -0.02, 0.04, 0, 0.02}}};
   EXPECT_TRUE(holds(choice_text(MadeChoice(noisy).study), "More --seeds may decide"));
@@ -161,6 +170,7 @@ TEST(Choice, ExpectsAboutAsManyTrainingsAsItMakes) {
     Study study = MadeChoice({{"none"}, {"slow", 99}, {"fast", 20, gaps}}).study;
     const std::size_t made = study.points[2].target_runs.size();
     EXPECT_EQ(likely_trainings(study, kMostChoiceSeeds), (std::vector<std::size_t>{made, 0, made}));
+    EXPECT_EQ(likely_trainings(study, 2), (std::vector<std::size_t>{made, 0, made}));
     for (Point& point : study.points) point.target_runs.clear();
     EXPECT_EQ(likely_trainings(study, kMostChoiceSeeds), (std::vector<std::size_t>{4, 0, 4}));
   }
