@@ -88,6 +88,7 @@ scaling::Wanted script_points(const ScaleRequest& request, const ScriptSettings&
                               bool passes_batch) {
   const Config config = launch::with_script_settings(launch::default_loop_config(), settings.loop);
   scaling::Wanted wanted = wanted_sizes(request.words, settings.global > 0);
+  wanted.command = request.script;
   plan_choice(request, config, wanted);
   const int smallest = wanted.ranks.front();
   wanted.batch =
@@ -180,7 +181,8 @@ scaling::Study plan_script_study(const ScaleRequest& request) {
     point.batch_is_known = batch_is_known;
     const Config own =
         launch::with_script_settings(config, scaling::without_arguments(script.command, point.settings));
-    point.compressor_hash = compressor_hash(own);
+    // A mere report must keep the results of a compressor that has been edited since.
+    if (words["minutes"].as<double>() > 0) point.compressor_hash = compressor_hash(own);
     const nlohmann::json rule = launch::loop_rule(own, point.ranks, false);
     point.sync = {own.part_name("sync"), own.part_name("compress"),
                   rule.is_null() ? 1 : rule.value("period", 1)};

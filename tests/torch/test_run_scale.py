@@ -132,6 +132,20 @@ def test_busiest_rank_of_a_tree_and_its_time_on_the_link(lockstep, tmp_path):
     assert 1 <= float(row["link_ms"]) / (1e3 * 8 * most / 1e9) < 2.1
 
 
+def test_steps_before_the_first_delayed_exchange_do_not_lower_the_bytes(lockstep, tmp_path):
+    settings = "model=mlp", "model.mlp.hidden=[32]", "allreduce.name=ring", "sync.name=delayed"
+    options = "-n 2 --repeat 1 --steps 30 --output study --sweep sync.delayed.steps=1,13".split()
+    lockstep("scale", "quickstart", *options, *(f"--set={each}" for each in settings))
+    short, long = (float(row["wire_bytes_per_step"]) for row in rows(tmp_path))
+    assert long == pytest.approx(short, rel=0.01)
+
+
+def test_placeholder_named_like_a_section_has_its_value_on_one_rank(scale, tmp_path):
+    ending = "assert sys.argv[1] == 'top'\nfor _ in range(99): step()"
+    (tmp_path / "own.py").write_text(DDP_SCRIPT + ending)
+    scale("--ranks 1,2 --sweep compress=top -- own.py {compress}")
+
+
 def test_edited_compressor_is_measured_again(scale, tmp_path):
     shutil.copy(Path(__file__).parent / "nets/compressors.py", tmp_path / "mine.py")
     (tmp_path / "ddp.py").write_text(DDP_SCRIPT.replace("96", "512") + "for _ in range(99): step()")
@@ -139,6 +153,8 @@ def test_edited_compressor_is_measured_again(scale, tmp_path):
     scale(command)
     before = float(rows(tmp_path)[1]["wire_bytes_per_step"])
     (tmp_path / "mine.py").write_text((tmp_path / "mine.py").read_text().replace("// 100", "// 10"))
+    scale(f"--minutes 0 {command}")
+    assert float(rows(tmp_path)[1]["wire_bytes_per_step"]) == before
     assert scale(command).count("round 1/1") == 1
     more = 2 * 8 * (64 * 512 // 10 - 64 * 512 // 100)
     assert float(rows(tmp_path)[1]["wire_bytes_per_step"]) == pytest.approx(before + more, rel=0.02)

@@ -6,14 +6,14 @@
 #include <set>
 
 #include "core/error.h"
+#include "tools/scaling/script_study.h"
 
 namespace lockstep::scaling {
 
 namespace {
 
 /// Where the study holds this point; it is added when it does not.
-std::size_t position_of(Point point, Study& study) {
-  if (point.ranks == 1) point.settings = compute_settings(point.settings);
+std::size_t position_of(const Point& point, Study& study) {
   const auto found =
       std::ranges::find_if(study.points, [&](const Point& each) { return each.same_as(point); });
   const auto position = static_cast<std::size_t>(found - study.points.begin());
@@ -50,7 +50,11 @@ Study plan_study(const Wanted& wanted) {
             mode == Mode::strong
                 ? wanted.batch
                 : wanted.batch / wanted.workers(wanted.ranks.front()) * wanted.workers(ranks);
-        curve.points.push_back(position_of({.ranks = ranks, .batch = batch, .settings = settings}, study));
+        Point point{.ranks = ranks, .batch = batch, .settings = settings};
+        std::erase_if(point.settings, [&](const std::string& each) {
+          return ranks == 1 && compute_settings({each}).empty() && !is_argument(wanted.command, each);
+        });
+        curve.points.push_back(position_of(point, study));
       }
       study.curves.push_back(curve);
     }

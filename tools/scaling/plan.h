@@ -23,6 +23,7 @@ struct Wanted {
   std::int64_t batch = 0;                               ///< global batch size of the reference
   std::vector<std::vector<std::string>> settings = {};  ///< sweep settings per curve; empty: one curve
   int servers = 0;                                      ///< dedicated parameter servers among the ranks
+  std::vector<std::string> command = {};                ///< of a script, with its placeholders
 
   [[nodiscard]] int workers(int of_ranks) const { return of_ranks > servers ? of_ranks - servers : 1; }
 };
