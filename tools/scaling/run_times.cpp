@@ -149,12 +149,9 @@ Launch launch_of_steps(const std::vector<RunEvent>& steps) {
                 .p95_ms = report::quantile(times, 0.95),
                 .steps = static_cast<std::int64_t>(warm.size()),
                 .left_out = static_cast<std::int64_t>(cold)};
-  const auto counted = std::max<std::ptrdiff_t>(1, std::ranges::count(warm, false, &RunEvent::bytes_pending));
-  for (const RunEvent& step : warm) {
-    launch.wire_bytes += static_cast<double>(step.wire_bytes) / static_cast<double>(counted);
+  for (const RunEvent& step : warm)
     for (const auto& bucket : step.compression)
       launch.phases.encoding += (bucket.encode_ms + bucket.decode_ms) / count;
-  }
   if (std::ranges::any_of(warm, &RunEvent::asynchronous)) {
     launch.step_ms = std::accumulate(times.begin(), times.end(), 0.0) / count;
     return launch;

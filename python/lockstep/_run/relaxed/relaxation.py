@@ -29,7 +29,7 @@ from ..._base import job, torch_private
 from ..._base.library import LockstepError
 from ..._base.patching import replaced
 from ..._base.relaxed.barrier import PARTIAL, OptionalBarrier
-from ..._base.relaxed.links import nan_unless_finite, ring_share
+from ..._base.relaxed.links import nan_unless_finite
 from ..._base.relaxed.local_steps import LocalSteps
 from ..._base.relaxed.registry import call_site, rules
 from ..._base.relaxed.rule import Rule
@@ -67,11 +67,9 @@ class GroupHook:
         is_local = self.is_optimised and self.steps.is_local
         group = self.links.within if is_local else self.links.world
         buffer, work = bucket.buffer(), None
-        size = 0 if buffer.is_sparse else buffer.nbytes
-        self.links.count_gradients(size, is_local)
+        self.links.count_gradients(0 if buffer.is_sparse else buffer.nbytes, is_local)
         if group is not None:
             work = dist.all_reduce(buffer.div_(group.size()), group=group, async_op=True)
-            self.links.bytes_sent += ring_share(group.size()) * size
         result: torch.futures.Future[torch.Tensor] = torch.futures.Future()
         self.waiting.append((result, buffer, work))
         if bucket.is_last():
