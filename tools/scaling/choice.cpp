@@ -5,7 +5,6 @@
 #include <cmath>
 
 #include "tools/scaling/analysis.h"
-#include "tools/scaling/candidates.h"
 #include "tools/scaling/run_times.h"
 
 namespace lockstep::scaling {

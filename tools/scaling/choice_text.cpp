@@ -6,7 +6,6 @@
 #include <cmath>
 
 #include "launch/shell_text.h"
-#include "tools/scaling/candidates.h"
 #include "tools/scaling/choice.h"
 #include "tools/scaling/run_times.h"
 #include "tools/scaling/script_study.h"

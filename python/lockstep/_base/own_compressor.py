@@ -82,11 +82,6 @@ def _checksum(tensor: Tensor) -> int:
     return int(weighted.sum()) % (2**31 - 1)  # modulo 2**31, it would miss the signs
 
 
-def _packed(state: object) -> bytes:
-    unpatched_save(state, buffer := io.BytesIO())
-    return buffer.getvalue()
-
-
 def _unpacked(state: bytes, device: torch.device) -> Any:
     return unpatched_load(io.BytesIO(state), device, weights_only=True)
 
@@ -233,13 +228,13 @@ class OwnCompressor:
 
     def _state_of(self, name: str) -> bytes:
         try:
-            state = _packed(vars(self.instances[name]))
-            _unpacked(state, torch.device("cpu"))
+            unpatched_save(vars(self.instances[name]), buffer := io.BytesIO())
+            _unpacked(buffer.getvalue(), torch.device("cpu"))
         except (pickle.PickleError, TypeError, AttributeError):
             problem = "the attributes of its instance cannot be saved with a checkpoint"
             hint = "keep tensors, numbers, lists and dicts there, and other objects in the class"
             raise self._error(name, problem, hint) from None
-        return state
+        return buffer.getvalue()
 
     def states(self) -> dict[str, bytes]:
         """Returns the attributes of the instances, which another OwnCompressor takes as `saved`."""
