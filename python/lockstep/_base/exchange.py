@@ -13,9 +13,10 @@ import torch
 from . import abi
 from .buckets import Bucket
 from .collectives import Channel
-from .group import Group, setting_list
+from .group import Group
 from .library import check, library
 from .messages import with_status
+from .settings import setting_list
 
 
 class Info(Structure):

@@ -5,17 +5,17 @@ from __future__ import annotations
 
 import collections
 import ctypes
-import json
 import os
 import pickle
 import warnings
 from array import array
 from collections.abc import Callable, Mapping, Sequence
-from ctypes import byref, c_char, c_char_p, c_int, c_int32, c_int64, c_void_p
+from ctypes import byref, c_char, c_int, c_int32, c_int64, c_void_p
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar, cast
 
 from .library import COMMUNICATION, ArgumentError, LockstepError, check, library
+from .settings import setting_list
 
 T = TypeVar("T")
 G = TypeVar("G", bound="Group")
@@ -38,14 +38,6 @@ class Place(NamedTuple):
     size: int = 1
     local_rank: int = 0
     local_size: int = 1  # 0: the local values are not known yet
-
-
-def setting_list(settings: Mapping[str, object]) -> ctypes.Array[c_char_p]:
-    texts = [
-        f"{key}={value if isinstance(value, str) else json.dumps(value)}"
-        for key, value in settings.items()
-    ]
-    return (c_char_p * (len(texts) + 1))(*(text.encode() for text in texts))
 
 
 def _bytes_of(data: Any) -> object:

@@ -13,7 +13,8 @@ from typing import Any, NoReturn
 from .._base.job import Job, begin, current, default_settings, shutdown
 from .._base.library import LockstepError, call_private, check, library
 from .._base.process_sets import ProcessSet, add_process_set
-from .._base.relaxed.rule import for_library, merged, resolve
+from .._base.relaxed.rule import resolve
+from .._base.settings import for_library, merged
 
 
 def init(

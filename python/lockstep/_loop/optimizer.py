@@ -18,7 +18,8 @@ from .._base.process_sets import ProcessSet, global_process_set, optimizer_group
 from .._base.reduction import Average, ReduceOp
 from .._base.relaxed.local_steps import LocalSteps
 from .._base.relaxed.registry import rules
-from .._base.relaxed.rule import for_library, merged, resolve
+from .._base.relaxed.rule import resolve
+from .._base.settings import for_library, merged
 from .reducer import Reducer
 from .relaxed import apply_rule
 from .replicas import Replicas

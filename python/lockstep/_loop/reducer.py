@@ -21,11 +21,11 @@ import torch
 from .._base.auto_compression import choice_of_loop
 from .._base.collectives import reduce_sparse, reduce_with_gradient
 from .._base.exchange import Exchange
-from .._base.group import Group, setting_list
+from .._base.group import Group
 from .._base.library import ArgumentError, LockstepError
 from .._base.reduction import Average, ReduceOp, Reduction, Sum
 from .._base.relaxed.links import nan_unless_finite
-from .._base.relaxed.rule import for_library
+from .._base.settings import for_library, setting_list
 from .._base.torch_private import uncompiled
 from .overlap import Overlap
 

@@ -19,7 +19,8 @@ from .._base.relaxed.barrier import PARTIAL, OptionalBarrier
 from .._base.relaxed.links import Links, Tensors, ring_share
 from .._base.relaxed.local_steps import LocalSteps
 from .._base.relaxed.registry import rules
-from .._base.relaxed.rule import Rule, for_library
+from .._base.relaxed.rule import Rule
+from .._base.settings import for_library
 
 
 class LibraryLinks(Links):

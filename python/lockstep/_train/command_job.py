@@ -16,9 +16,10 @@ from collections.abc import Callable, Iterator
 from ctypes import byref, c_int, c_void_p
 from typing import Any
 
-from .._base.group import Place, setting_list
+from .._base.group import Place
 from .._base.job import Job
 from .._base.library import COMMUNICATION, UNFIT, LockstepError, call_private, library
+from .._base.settings import setting_list
 
 COLLECTIVES = ("barrier", "allreduce", "allgather", "broadcast", "reduce_scatter", "alltoall")
 

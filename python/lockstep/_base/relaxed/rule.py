@@ -1,16 +1,13 @@
-"""Separates the settings that the Python package implements from those of the library. It does not
-import PyTorch."""
+"""The synchronisation rule that the settings select. It does not import PyTorch."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
-from ..group import setting_list
 from ..library import ask_private
-
-T = TypeVar("T")
+from ..settings import setting_list
 
 
 class Rule(NamedTuple):
@@ -49,24 +46,6 @@ class Resolved(NamedTuple):
     settings: dict[str, str]  # with the values of a preset in its place
     rule: Rule | None
     unused: dict[str, str]  # a note for each setting of a rule that has no effect
-
-
-def _is_for_python(key: str, value: object) -> bool:
-    is_automatic = key == "compress.name" and value == "auto"
-    return is_automatic or key.partition(".")[0] in ("sync", "preset", "fsdp")
-
-
-def for_library(settings: Mapping[str, T]) -> dict[str, T]:
-    """Returns the settings that the library's connections and exchanges accept."""
-    return {key: value for key, value in settings.items() if not _is_for_python(key, value)}
-
-
-def merged(*layers: Mapping[str, object]) -> dict[str, object]:
-    """Returns the settings of all layers in their order, so that later ones override a preset."""
-    result: dict[str, object] = {}
-    for layer in layers:
-        result = {key: value for key, value in result.items() if key not in layer} | dict(layer)
-    return result
 
 
 def resolve(settings: Mapping[str, object], ranks: int) -> Resolved:

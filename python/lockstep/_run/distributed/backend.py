@@ -26,7 +26,7 @@ from ..._base import torch_private
 from ..._base.abi import DTYPE_CODES
 from ..._base.group import HOST, U8, Buffer
 from ..._base.library import call_private
-from ..._base.relaxed.rule import for_library
+from ..._base.settings import for_library
 from ..options import Options
 from .connections import Connection, Connections
 from .groups import Groups

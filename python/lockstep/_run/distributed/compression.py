@@ -22,7 +22,7 @@ from ..._base.auto_compression import Choice
 from ..._base.buckets import Bucket
 from ..._base.exchange import Exchange
 from ..._base.group import Group
-from ..._base.relaxed.rule import for_library
+from ..._base.settings import for_library
 from ..options import Options
 from ..run_directory import RunDirectory
 from . import device_exchange

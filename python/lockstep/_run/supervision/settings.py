@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from torch.optim import Optimizer
 
-from ..._base.group import setting_list
 from ..._base.library import ask_private
 from ..._base.relaxed.registry import rules
-from ..._base.relaxed.rule import for_library
+from ..._base.settings import for_library, setting_list
 from ..distributed import compression, nccl_algorithm
 from ..observers import Observer
 
