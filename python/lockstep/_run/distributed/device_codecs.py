@@ -18,6 +18,7 @@ import torch.distributed as dist
 
 from . import device_kernels
 from .device_encoding import BLOCK, HALVES, Feedback, Padded, Residual
+from .groups import ranks_per_node
 
 Tensors = Mapping[str, torch.Tensor]
 ALIGNMENT = 64  # tensors start at multiples of this, as in comm/compress/compressor.h
@@ -42,10 +43,9 @@ class Ranks(NamedTuple):
     @staticmethod
     def of(group: Any, hosts: Sequence[str]) -> Ranks:
         """Returns the placement of a process group whose members run on `hosts`."""
-        counts = [len(list(ranks)) for _, ranks in itertools.groupby(hosts)]
-        is_regular = len(set(counts)) == 1 and counts[0] > 1
+        per_node = ranks_per_node(hosts)
         return Ranks(
-            group, dist.get_rank(group), len(hosts), counts[0] if is_regular else len(hosts)
+            group, dist.get_rank(group), len(hosts), per_node if per_node > 1 else len(hosts)
         )
 
     def _run(self, collective: Callable[..., Any], *arguments: object) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import os
 import socket
 import sys
@@ -26,6 +27,13 @@ from ..exits import flush_files
 
 # How long the end of the job waits for collectives that the script has not waited for.
 LAST_COLLECTIVES_S = 5
+
+
+def ranks_per_node(hosts: Sequence[str]) -> int:
+    """Returns the ranks of each node, or 0 unless all nodes have equally many consecutive ones."""
+    counts = [len(list(ranks)) for _, ranks in itertools.groupby(hosts)]
+    is_regular = len(set(counts)) == 1 and len(counts) == len(set(hosts))
+    return counts[0] if is_regular else 0
 
 
 class Count(NamedTuple):

@@ -19,6 +19,7 @@ from ..._base.drift import checksums
 from ..._base.torch_private import group_timeout
 from ..._base.torch_private_fsdp import fsdp_parameters, is_fsdp_layer
 from .compression import Context
+from .groups import ranks_per_node
 
 SETTING = "fsdp.within_nodes"
 COPIES_OF_TRAINED = 4  # the parameter, its gradient, and the two moments of Adam
@@ -45,13 +46,6 @@ def memory_text(parameters: Iterable[torch.Tensor], per_node: int, ranks: int) -
         f"parameters, gradients and Adam's state take {size / per_node / unit:.1f} {name} per rank "
         f"instead of {size / ranks / unit:.1f}"
     )
-
-
-def ranks_per_node(hosts: list[str]) -> int:
-    """Returns the ranks of each node, or 0 unless all nodes have equally many consecutive ones."""
-    counts = [len(list(ranks)) for _, ranks in itertools.groupby(hosts)]
-    is_regular = len(set(counts)) == 1 and len(counts) == len(set(hosts))
-    return counts[0] if is_regular else 0
 
 
 class WithinNodes:

@@ -9,6 +9,7 @@ from ..._base.relaxed.local_steps import LocalSteps
 from ..._base.relaxed.registry import rules
 from ..distributed import sharding
 from ..distributed.compression import Context
+from ..distributed.groups import ranks_per_node
 
 WORTHWHILE_SHARE = 0.1  # of the run time, as in trainer/bottleneck/rule.h
 
@@ -16,7 +17,7 @@ WORTHWHILE_SHARE = 0.1  # of the run time, as in trainer/bottleneck/rule.h
 def _for_fsdp(context: Context, parameters: list[Any]) -> list[str]:
     """Returns the advice for a model whose parameters are sharded."""
     nodes = context.nodes()
-    per_node = sharding.ranks_per_node(nodes)
+    per_node = ranks_per_node(nodes)
     advice = []
     crosses_nodes = all(each.device_mesh.shape == (len(nodes),) for each in parameters)
     if crosses_nodes and 0 < per_node < len(nodes) and not context.options.shards_within_nodes:
@@ -49,7 +50,7 @@ def _for_ddp(context: Context, is_on_gpu: bool) -> list[str]:
     if is_on_gpu and not context.options.compression.label:
         advice.append("--set compress.name=auto compresses if that is faster")
     nodes = len(set(context.nodes()))
-    if nodes > 1 and sharding.ranks_per_node(context.nodes()):
+    if nodes > 1 and ranks_per_node(context.nodes()):
         groups = "" if nodes == 2 else f" --set sync.hybrid.groups={nodes}"
         advice.append(
             f"--set preset=across_sites{groups} exchanges the model between nodes only every 8 "
