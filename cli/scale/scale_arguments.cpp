@@ -87,7 +87,7 @@ void add_launch_options(cxxopts::Options& options) {
       ("choose",
        "find the compressor or rule that reaches the loss of the uncompressed run soonest. GAP is the "
        "largest "
-       "acceptable gap in the final loss (default: 0.02). With --sweep, its values are the candidates",
+       "acceptable gap in the loss (default: 0.02). With --sweep, its values are the candidates",
        cxxopts::value<std::string>()->implicit_value(""), "GAP")  //
       ("repeat", "launches per configuration; --choose takes 2",
        cxxopts::value<int>()->default_value("5"))  //

@@ -84,7 +84,7 @@ void describe_choice(const cxxopts::ParseResult& words, scaling::Study& study) {
     study.tolerance = read_real(gap).value_or(0);
     if (!(study.tolerance > 0))
       throw Error(Fault::config, "--choose=" + excerpt(gap) + " is not a positive number",
-                  "give the largest acceptable gap in the final loss, as in --choose=0.05");
+                  "give the largest acceptable gap in the loss, as in --choose=0.05");
   }
   if (study.target.empty() || !(study.chooses || study.script)) return;
   if (study.target.find(", ") != std::string::npos)

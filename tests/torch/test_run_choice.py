@@ -145,7 +145,7 @@ def test_choice_for_a_model_file_undoes_its_own_settings(lockstep, warm_python, 
     options = f"--choose {SLOW} --repeat 1 --steps 30 --seeds 3 --sweep compress.name=int8".split()
     said = lockstep("scale", "net.py", *options, *(f"--set={each}" for each in settings))
     assert "Use --set sync.name=bulk --set sync.period=0 --set compress.name=int8." in said
-    assert "in the final validation loss" in said
+    assert "in the validation loss" in said
 
 
 @pytest.mark.parametrize(
@@ -179,7 +179,7 @@ if "half" in sys.argv:
 optimizer ="""
     (tmp_path / "train.py").write_text(SCRIPT.replace("\noptimizer =", hook))
     sweeps = "--sweep hook=none,half --sweep compress.name=none,fp16"
-    said = scale(f"--choose --set debug.link=4Mbit,50us {sweeps} -- train.py fixed {{hook}}")
+    said = scale(f"--choose {SLOW} {sweeps} -- train.py fixed {{hook}}")
     points = json.loads((tmp_path / "study/scaling.json").read_text())["points"]
     trained = [sorted(each["settings"]) for each in points if each["target_runs"]]
     assert len(points) == 4 and ["compress.name=none", "hook=half"] in trained
