@@ -4,7 +4,9 @@ The links are so slow that the outcome does not depend on the machine's speed.
 """
 
 import json
+import shutil
 import statistics
+from pathlib import Path
 
 import pytest
 import torch
@@ -143,7 +145,7 @@ def test_choice_for_a_model_file_undoes_its_own_settings(lockstep, warm_python, 
     options = f"--choose {SLOW} --repeat 1 --steps 30 --seeds 3 --sweep compress.name=int8".split()
     said = lockstep("scale", "net.py", *options, *(f"--set={each}" for each in settings))
     assert "Use --set sync.name=bulk --set sync.period=0 --set compress.name=int8." in said
-    assert "in the final validation loss" in said
+    assert "in the validation loss" in said
 
 
 @pytest.mark.parametrize(
@@ -163,6 +165,12 @@ def test_rejected(lockstep, tmp_path, arguments, message):
     assert message in lockstep("scale", *arguments.split(), "--", "train.py", status=2)
 
 
+def test_progress_names_a_training_by_its_settings_alone(scale, tmp_path):
+    shutil.copy(Path(__file__).parent / "nets/compressors.py", tmp_path / "mine.py")
+    said = scale("-n 2 --set train.until.loss=9 --sweep compress.name=mine.py:Sign -- train.py")
+    assert "\nranks=2,compress.name=mine.py:Sign,seed=0  reached" in said
+
+
 def test_scripts_own_hook_is_a_candidate(scale, tmp_path):
     hook = """
 from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import fp16_compress_hook
@@ -171,7 +179,7 @@ if "half" in sys.argv:
 optimizer ="""
     (tmp_path / "train.py").write_text(SCRIPT.replace("\noptimizer =", hook))
     sweeps = "--sweep hook=none,half --sweep compress.name=none,fp16"
-    said = scale(f"--choose --set debug.link=4Mbit,50us {sweeps} -- train.py fixed {{hook}}")
+    said = scale(f"--choose {SLOW} {sweeps} -- train.py fixed {{hook}}")
     points = json.loads((tmp_path / "study/scaling.json").read_text())["points"]
     trained = [sorted(each["settings"]) for each in points if each["target_runs"]]
     assert len(points) == 4 and ["compress.name=none", "hook=half"] in trained

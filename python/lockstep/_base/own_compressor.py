@@ -34,6 +34,10 @@ INTERFACE = (
 classes: dict[str, Any] = {}  # by the value of compress.own.class
 
 
+class CompressorError(LockstepError):
+    """A fault of the class. The stack of the script that has led to the call does not matter."""
+
+
 def register(compressor: Any, name: str = "") -> str:
     """Returns the value of compress.own.class that selects this class or object."""
     kind = compressor if isinstance(compressor, type) else type(compressor)
@@ -71,12 +75,11 @@ def load(name: str) -> Any:
 
 
 def _checksum(tensor: Tensor) -> int:
-    return int(tensor.contiguous().view(torch.int32).sum(dtype=torch.int32)) % 2**31
-
-
-def _packed(state: object) -> bytes:
-    unpatched_save(state, buffer := io.BytesIO())
-    return buffer.getvalue()
+    """Returns a hash of the bits, which also depends on their places."""
+    bits = tensor.view(torch.int32).flatten(1)
+    sums = torch.cat([bits.sum(0), bits.sum(1)])
+    weighted = sums * torch.arange(1, len(sums) + 1, device=sums.device)
+    return int(weighted.sum()) % (2**31 - 1)  # modulo 2**31, it would miss the signs
 
 
 def _unpacked(state: bytes, device: torch.device) -> Any:
@@ -116,10 +119,9 @@ class OwnCompressor:
                 torch.cuda.default_generators[each.index].manual_seed(self.seed)
             try:
                 yield
-            except LockstepError:
-                raise
-            except Exception as error:
-                raise as_error(error, CONFIG, f"the compressor {self.name} raised ") from None
+            except Exception as raised:
+                error = as_error(raised, CONFIG, f"the compressor {self.name} raised ")
+                raise CompressorError(error.message, error.hint, error.status) from None
 
     def _error(self, tensor: str, problem: str, hint: str = INTERFACE) -> LockstepError:
         return LockstepError(f"the compressor {self.name}, for '{tensor}': {problem}", hint)
@@ -158,9 +160,14 @@ class OwnCompressor:
                     name, f"the payload has a {type(part).__name__}, not a dense tensor"
                 )
         own = Encoded(context, is_list, value)
-        parts = [each.to(value.device) for each in parts]
+        # Without the copies, a part of one element could have any stride, and the class could
+        # overwrite a part or its result in a later call.
+        parts = [
+            torch.empty(each.shape, dtype=each.dtype, device=value.device).copy_(each)
+            for each in parts
+        ]
         decoded = self._decompress(name, [each.clone() for each in parts], own)
-        self.encoded[name] = own._replace(decoded=decoded)
+        self.encoded[name] = own._replace(decoded=decoded.clone())
         if is_first:  # a checkpoint would fail much later
             self._state_of(name)
         return parts
@@ -182,7 +189,7 @@ class OwnCompressor:
                 value -= self.encoded[name].decoded
                 data += parts
         data.insert(0, torch.tensor([len(header), *header], dtype=torch.int32, device=device))
-        self.message = torch.cat([each.contiguous().view(-1).view(torch.uint8) for each in data])
+        self.message = torch.cat([each.view(-1).view(torch.uint8) for each in data])
         return self.message
 
     def _tensors_in(self, message: Tensor, sender: int) -> Iterator[Tensor]:
@@ -221,13 +228,13 @@ class OwnCompressor:
 
     def _state_of(self, name: str) -> bytes:
         try:
-            state = _packed(vars(self.instances[name]))
-            _unpacked(state, torch.device("cpu"))
+            unpatched_save(vars(self.instances[name]), buffer := io.BytesIO())
+            _unpacked(buffer.getvalue(), torch.device("cpu"))
         except (pickle.PickleError, TypeError, AttributeError):
             problem = "the attributes of its instance cannot be saved with a checkpoint"
             hint = "keep tensors, numbers, lists and dicts there, and other objects in the class"
             raise self._error(name, problem, hint) from None
-        return state
+        return buffer.getvalue()
 
     def states(self) -> dict[str, bytes]:
         """Returns the attributes of the instances, which another OwnCompressor takes as `saved`."""
