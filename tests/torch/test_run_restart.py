@@ -284,6 +284,13 @@ def train(path, save=lambda path: torch.save(model.state_dict(), path), steps=5,
 REPEATING = {
     "seeded": "build(0); train('out/last.pt')",
     "seeded_with_new_names": "build(0); train(f'out/model_{start}.pt')",
+    "unseeded": "build(); train('out/last.pt')",
+    "watched": (
+        "build(); open('run/metrics.jsonl').read(); open('run/outcome.json').read(); "
+        "train('out/last.pt')"
+    ),
+    "directory_per_launch": "build(); train(f'out/2026-01-01/10-00-0{start}/epoch={start}.ckpt')",
+    "pretrained": "build(0); torch.seed(); model[2].reset_parameters(); train('out/last.pt')",
 }
 PROGRESSING = {
     "seeded": "build(0); load('out/last.pt'); train('out/last.pt')",

@@ -7,6 +7,7 @@ _launch.py also runs this file in a Python that is too old for the package, so i
 CONFIG_FILE = "config.yaml"
 METRICS_FILE = "metrics.jsonl"
 SUMMARY_FILE = "summary.json"
+STATUS_FILE = "status.json"
 OUTCOME_FILE = "outcome.json"
 OUTCOME_LINES_FILE = ".outcome"  # outcome.json as KEY=VALUE lines
 SCRIPT_FILE = "script.json"  # each launch of a script begins by writing its command there

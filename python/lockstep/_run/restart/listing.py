@@ -43,9 +43,10 @@ def is_aside(path: Path, root: Path) -> bool:
 class Listing:
     """The files below a directory, listed breadth first up to `limit` entries."""
 
-    def __init__(self, root: Path, limit: float = math.inf) -> None:
-        """Lists `root`. It skips logs and media, which saves their stat()."""
+    def __init__(self, root: Path, limit: float = math.inf, with_logs: bool = False) -> None:
+        """Lists `root`. Without `with_logs`, it skips logs and media, which saves their stat()."""
         self.root = root
+        self.with_logs = with_logs
         self.files: list[File] = []
         self.links: list[Path] = []  # the symbolic links to directories, which are not followed
         self.errors: dict[Path, str] = {}
@@ -90,6 +91,6 @@ class Listing:
             self.pending.append(Path(entry.path))
         elif entry.is_dir():
             self.links.append(Path(entry.path))
-        elif entry.is_file() and not is_log_or_media(entry.name):
+        elif entry.is_file() and (self.with_logs or not is_log_or_media(entry.name)):
             status = entry.stat()
             self.files.append(File(Path(entry.path), status.st_size, status.st_mtime_ns))

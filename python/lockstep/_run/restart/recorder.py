@@ -15,7 +15,8 @@ import json
 import os
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from torch.optim import Optimizer
@@ -54,6 +55,8 @@ class Recorder(Isolated):
         self.saves = saves
         self.directory = directory
         self.lock = threading.RLock()
+        # This context surrounds the recorder's reads, so that they are not taken for the script's.
+        self.reading: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext
         # the signatures of candidates that looked incomplete in one scan, and may still grow
         self.unconfirmed: dict[Path, int] = {}
         # the inode of each file that torch.save() has written where a scan may miss it
@@ -115,7 +118,7 @@ class Recorder(Isolated):
     def _after_first_step(self, optimizer: Optimizer) -> None:
         """Records that training has begun, with the command and the number of parameters."""
         record = self.record
-        with self.lock:
+        with self.lock, self.reading():
             candidates = self.finder.candidates()
             self._ignore_new(candidates)
             record.seen = _signatures(candidates)
@@ -135,13 +138,13 @@ class Recorder(Isolated):
         self.is_due = True
         if self.saves.steps == 0 or os.getpid() != self.saves.process or not destination:
             return
-        with self.lock:
+        with self.lock, self.reading():
             # A file that is saved after a later step begins the next checkpoint instead.
             if self.is_declaring and self.record.saves[-1].step == self.saves.steps:
                 self._follow_optimizer()
         path = Path(os.path.abspath(destination))
         if self.finder.place.may_miss(path) and len(self.destinations) < MOST_ELSEWHERE:
-            with self.lock, contextlib.suppress(OSError):
+            with self.lock, self.reading(), contextlib.suppress(OSError):
                 self.destinations[path] = path.stat().st_ino
                 if self._add_elsewhere(path):
                     self._write()
@@ -162,7 +165,7 @@ class Recorder(Isolated):
     @isolated
     def declare(self, path: Path) -> str:
         """Records a call of lockstep.saved(). Returns why the path was not accepted, or ""."""
-        with self.lock:
+        with self.lock, self.reading():
             candidate = candidate_at(path, is_declared=True)
             if candidate is None:
                 return "it does not exist, or has no files"
@@ -180,7 +183,7 @@ class Recorder(Isolated):
 
         A step of 0 means that the weights are finite again. Any thread may call it.
         """
-        with self.lock:
+        with self.lock, self.reading():
             self._scan(is_last=False)  # records the earlier saves, which are still finite
             candidates = self.finder.candidates()
             self.record.end_nonfinite(candidates)
@@ -195,7 +198,7 @@ class Recorder(Isolated):
 
         `in_order` means that the script has ended on all ranks, so that no save is in progress.
         """
-        with self.lock:
+        with self.lock, self.reading():
             has_saved_long_ago = self.is_due and time.time() - self.saves.time_s > SCAN_EVERY_S
             if in_order:
                 self._scan(is_last=True)
@@ -249,7 +252,7 @@ class Recorder(Isolated):
 
     def _scan(self, is_last: bool) -> None:
         """Records the candidates that have changed. `is_last` means that the script has ended."""
-        with self.lock:
+        with self.lock, self.reading():
             was_due, self.is_due = self.is_due, False
             self._follow_optimizer()
             if self.is_declaring:

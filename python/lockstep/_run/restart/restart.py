@@ -72,6 +72,8 @@ class Restart(Observer):
             self.repeats = Repeats(
                 Path(directory.path), options.command, self.saves, self._how_to_resume()
             )
+            if self.recorder is not None and self.repeats.previous is not None:
+                self.recorder.reading = self.repeats.reads.paused
 
     def _begin(self) -> list[str] | LockstepError:
         """Chooses the checkpoint and starts the recorder, on rank 0.

@@ -58,7 +58,8 @@ class Saves:
         elsewhere."""
         guesses = [(Place(each), GUESSED_ENTRIES) for each in _guesses(options.command)]
         # The guessed directories are used only for warnings, never to choose a checkpoint.
-        self.places = [(place, math.inf), *([] if options.checkpoints else guesses)]
+        self.places = [(place, math.inf), *guesses]
+        self.checkpoint_places = self.places[:1] if options.checkpoints else self.places
         self.command = options.command
         self.process = os.getpid()
         self.asynchronous = AsyncSaves(lambda: (now(), self.steps), self._after_async_save)
@@ -122,7 +123,7 @@ class Saves:
 
     def checkpoints(self, since: float) -> Iterator[Candidate]:
         """Yields what was written since that time, is complete, and may be a checkpoint."""
-        for place, limit in self.places:
+        for place, limit in self.checkpoint_places:
             for each in place.candidates(limit):
                 if each.modified_ns / 1e9 >= since and not each.is_temporary:
                     assessed = assess(each, [], Record())
