@@ -7,6 +7,7 @@
 #include "core/error.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/output_file.h"
+#include "data/import/import_samples.h"
 #include "data/loader/read_summary.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/saved_schema.h"
@@ -81,12 +82,15 @@ std::int64_t answer(const Context& context, const cxxopts::ParseResult& words,
     return std::ssize(files);
   }
   const std::string split = model.config.section("eval").text("split");
-  const auto asked = data::open_unlabelled_samples(files, samples,
-                                                   {.settings = model.config.section("data"),
-                                                    .split = split == "none" ? "test" : split,
-                                                    .encoding = word("encoding"),
-                                                    .delimiter = word("delimiter"),
-                                                    .decimal = word("decimal")});
+  const auto asked =
+      data::open_unlabelled_samples(files, samples,
+                                    {.settings = model.config.section("data"),
+                                     .split = split == "none" ? "test" : split,
+                                     .encoding = word("encoding"),
+                                     .delimiter = word("delimiter"),
+                                     .decimal = word("decimal"),
+                                     .trained_split = model.config.section("data").text("split"),
+                                     .gather = data::repeat_import});
   for (const std::string& note : asked->notes()) tell_note(note);
   samples.ask(asked);
   const std::string origin =

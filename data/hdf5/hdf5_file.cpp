@@ -51,13 +51,18 @@ H5I_type_t object_kind_of(hid_t file, const std::string& name) {
   return object.valid() ? H5Iget_type(object.id()) : H5I_BADID;
 }
 
-std::vector<std::string> children(const Hdf5File::State& file, const std::string& parent, H5I_type_t kind) {
+std::vector<std::string> link_names(const Hdf5File::State& file, const std::string& parent) {
   std::vector<std::string> names;
   hsize_t start = 0;
   if (object_kind_of(file.id(), parent) != H5I_GROUP) return names;
   if (H5Literate_by_name(file.id(), parent.c_str(), H5_INDEX_NAME, H5_ITER_INC, &start, collect_name, &names,
                          H5P_DEFAULT) < 0)
     throw cannot("list", file.path, parent);
+  return names;
+}
+
+std::vector<std::string> children(const Hdf5File::State& file, const std::string& parent, H5I_type_t kind) {
+  std::vector<std::string> names = link_names(file, parent);
   std::erase_if(names, [&](const std::string& name) {
     const H5I_type_t found = object_kind_of(file.id(), child_path(parent, name));
     return (found == H5I_BADID ? H5I_DATASET : found) != kind;
@@ -237,6 +242,11 @@ std::vector<std::string> Hdf5File::groups(const std::string& parent) const {
 std::vector<std::string> Hdf5File::datasets(const std::string& parent) const {
   const Hdf5Guard guard;
   return children(*state_, parent, H5I_DATASET);
+}
+
+std::vector<std::string> Hdf5File::links(const std::string& parent) const {
+  const Hdf5Guard guard;
+  return link_names(*state_, parent);
 }
 
 Hdf5Array Hdf5File::dataset(const std::string& name) const {

@@ -164,6 +164,8 @@ class Hdf5File {
   /// opened count as datasets, so that dataset() reports the reason.
   [[nodiscard]] std::vector<std::string> groups(const std::string& parent = "/") const;
   [[nodiscard]] std::vector<std::string> datasets(const std::string& parent = "/") const;
+  /// Both kinds, without opening any.
+  [[nodiscard]] std::vector<std::string> links(const std::string& parent) const;
   /// "/events/energy" may be a member of the compound dataset "/events".
   /// Throws Fault::data when there is none of that name, or when it states a size that its file cannot hold.
   [[nodiscard]] Hdf5Array dataset(const std::string& name) const;

@@ -243,8 +243,7 @@ void Gathering::find_matches(const Match& match, const std::string& source, std:
   const std::size_t star = part.find('*');
   std::vector<std::string> names{part};
   if (star != std::string::npos) {
-    names = open.datasets(parent.empty() ? "/" : parent);
-    std::ranges::move(open.groups(parent.empty() ? "/" : parent), std::back_inserter(names));
+    names = open.links(parent + "/");
     std::erase_if(names, [&](const std::string& name) {
       return name.size() + 1 < part.size() || !name.starts_with(part.substr(0, star)) ||
              !name.ends_with(part.substr(star + 1));
@@ -255,7 +254,7 @@ void Gathering::find_matches(const Match& match, const std::string& source, std:
     const std::string path = parent + "/" + name;
     Match own = match;
     if (star != std::string::npos) own.words.push_back(name.substr(star, name.size() + 1 - part.size()));
-    const bool is_dataset = open.has_dataset(path), is_group = !is_dataset && open.has_group(path);
+    const bool is_dataset = file_of(match).has_dataset(path), is_group = !is_dataset && open.has_group(path);
     const bool is_member = !is_dataset && !parent.empty() && open.has_dataset(parent) &&
                            std::ranges::count(open.dataset(parent).members(), name) > 0;
     if (star != std::string::npos && (name.starts_with('#') || is_system_name(name))) {
@@ -264,7 +263,7 @@ void Gathering::find_matches(const Match& match, const std::string& source, std:
       found.push_back(std::move(own));
     } else if (!is_last && (is_dataset || is_group)) {
       find_matches(own, source, end + 1, path, found, skipped);
-    } else if (!is_group && std::ranges::count(open.datasets(parent + "/"), name) > 0) {
+    } else if (!is_group && std::ranges::count(open.links(parent + "/"), name) > 0) {
       static_cast<void>(open.dataset(path));  // it is listed, so this reports why it cannot be opened
     } else if (!own.words.empty()) {
       skipped.add(fmt::format("object(s) without a dataset '{}'", source),

@@ -17,7 +17,6 @@
 #include "data/hdf5/origins.h"
 #include "data/image/image_depth.h"
 #include "data/image/image_tree.h"
-#include "data/import/import_samples.h"
 #include "data/inference/sample_schema.h"
 #include "data/inference/unlabelled_samples.h"
 #include "data/io/numpy_array.h"
@@ -129,7 +128,7 @@ class Arrays final : public UnlabelledSamples {
         factor_(std::max<std::int64_t>(1, form.settings.integer("downsample"))),
         cache_(cache_bytes_of(form.settings)) {
     const std::string mapping = input_mapping(known);
-    if (is_like_source(paths.front(), mapping)) {
+    if (form.gather && is_like_source(paths.front(), mapping)) {
       gather(paths, mapping, known, form);
       return;
     }
@@ -196,7 +195,7 @@ class Arrays final : public UnlabelledSamples {
         gathered_.emplace(std::filesystem::temp_directory_path(unknown) / "lockstep-inputs").temporary_path();
     notes_.push_back(fmt::format("reading {}, as the import of the training data did", mapping));
     try {
-      std::ranges::move(repeat_import(paths, mapping, known.fact("source_options"), copy).notes,
+      std::ranges::move(form.gather(paths, mapping, known.fact("source_options"), copy).notes,
                         std::back_inserter(notes_));
     } catch (const Error& error) {
       throw Error(error.fault(), error.what(), notes_.front() + "; " + error.hint());
@@ -270,7 +269,7 @@ class Arrays final : public UnlabelledSamples {
   void open(const std::string& path, const SampleSchema& known, const UnlabelledOptions& form,
             const std::string& gathered_from = {}) {
     const Hdf5File file = Hdf5File::open(path);
-    const std::string trained = form.settings.text("split");
+    const std::string& trained = form.trained_split;
     const bool has_others = has_split({path}, trained) && splits_of(file).size() > 1;
     const ChosenSplit split = choose_evaluation_split({path}, form.split, has_others ? trained : "/");
     const auto found =

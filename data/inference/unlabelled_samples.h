@@ -4,6 +4,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <span>
 #include <string>
@@ -11,6 +12,7 @@
 #include <vector>
 
 #include "core/config/options.h"
+#include "data/hdf5/writer.h"
 
 namespace lockstep::data {
 
@@ -45,6 +47,11 @@ struct UnlabelledOptions {
   std::string encoding = "auto";   ///< for tables; see TextFile
   std::string delimiter = "auto";  ///< see TableFormat
   std::string decimal = "auto";    ///< see TableFormat
+  std::string trained_split = "train";
+  /// repeat_import(), for files like those that the training data was imported from.
+  std::function<Written(const std::vector<std::string>&, const std::string&, const std::string&,
+                        const std::string&)>
+      gather = {};
 };
 
 /// Opens one or more files or directories of the same kind: tables if the model was trained on a table,

@@ -83,7 +83,7 @@ constexpr std::array kSettings{
     Setting{"deviation", SettingType::reals, "[]",
             "standard deviation per channel or column for input normalisation; empty: read from the files"},
     Setting{"estimate_statistics", SettingType::boolean, "false",
-            "estimate the mean and standard deviation per channel from evenly spaced training samples at "
+            "estimate the mean and standard deviation per channel from the training samples at "
             "start-up, instead of reading them from the files"},
     Setting{"statistics", SettingType::text, "auto",
             "auto: vectors have statistics per column, estimated from all samples of up to 64 MiB if they "

@@ -6,6 +6,7 @@
 
 #include "data/hdf5/hdf5_file.h"
 #include "tests/cli/program_test.h"
+#include "tests/support/partial_files.h"
 
 namespace lockstep::cli::data_test {
 namespace {
@@ -94,7 +95,7 @@ TEST_F(Data, a_refused_import_leaves_no_file_behind) {
   expect_refused(shell("$L data import idx --input " + file("") + " --output " + file("out.h5")), 3,
                  {"1 images", "2 labels"});
   EXPECT_FALSE(std::filesystem::exists(file("out.h5")));
-  EXPECT_FALSE(std::filesystem::exists(file("out.h5.partial")));
+  EXPECT_FALSE(has_partial_file(file("out.h5")));
 }
 
 TEST_F(Data, cifar_records_of_both_variants_keep_the_right_label) {

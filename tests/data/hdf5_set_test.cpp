@@ -169,7 +169,7 @@ TEST(HdfSet, dataset_where_a_group_is_expected_is_no_split) {
   const TemporaryFolder folder;
   const auto path = counting_file(folder.file("a.h5"), "/", 0, 3);
   const auto error = error_of([&] { (void)open_hdf5({path}, "x"); });
-  EXPECT_TRUE(mentions(error, "no split 'x'") && mentions(error, "none")) << error.what();
+  EXPECT_TRUE(mentions(error, "no split 'x'") && !mentions(error, "groups")) << error.what();
   EXPECT_NE(error.hint().find("'/'"), std::string::npos);
 }
 

@@ -15,6 +15,7 @@
 
 #include "data/import/tools.h"
 #include "data_files.h"
+#include "tests/support/partial_files.h"
 
 namespace lockstep::data {
 
@@ -102,7 +103,7 @@ inline Error refused(const std::string& importer, const Given& settings) {
   for (const auto& [key, value] : settings) {
     if (key != "output") continue;
     EXPECT_FALSE(std::filesystem::exists(value)) << value;
-    EXPECT_FALSE(std::filesystem::exists(value + ".partial")) << value;
+    EXPECT_FALSE(has_partial_file(value)) << value;
   }
   return error;
 }

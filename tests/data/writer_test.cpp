@@ -13,6 +13,7 @@
 #include "data/hdf5/writer.h"
 #include "data/import/tools.h"
 #include "imports.h"
+#include "tests/support/partial_files.h"
 
 namespace lockstep::data::writer_test {
 namespace {
@@ -80,7 +81,7 @@ TEST(SetWriter, unfinished_set_leaves_nothing_and_an_old_one_stays) {
     writer.begin_split("train", {{"x", Dtype::i32, Shape{}}});
   }
   EXPECT_EQ(open_hdf5({folder.file("set.h5")}, "train")->size(), 3);
-  EXPECT_FALSE(std::filesystem::exists(folder.file("set.h5.partial")));
+  EXPECT_FALSE(has_partial_file(folder.file("set.h5")));
 }
 
 /// Writes 4 MiB while no file of this process may grow beyond 64 KiB, as on a full disk.
@@ -109,7 +110,7 @@ TEST(SetWriter, full_disk_is_an_error_and_leaves_nothing) {
   EXPECT_EQ(error.fault(), Fault::data);
   EXPECT_TRUE(mentions(error, "set.h5")) << error.what();
   EXPECT_FALSE(std::filesystem::exists(folder.file("set.h5")));
-  EXPECT_FALSE(std::filesystem::exists(folder.file("set.h5.partial")));
+  EXPECT_FALSE(has_partial_file(folder.file("set.h5")));
 }
 
 /// What a process does whose first act on HDF5 opens a file, as a training does, and whose disk fills later.
@@ -275,8 +276,8 @@ TEST(SetWriter, folder_that_comes_in_the_way_of_the_last_name_is_an_error) {
     std::filesystem::create_directories(folder.file("set.h5/full"));
     (void)writer.finish();
   });
-  EXPECT_TRUE(mentions(error, "cannot rename")) << error.what();
-  EXPECT_FALSE(std::filesystem::exists(folder.file("set.h5.partial")));
+  EXPECT_TRUE(mentions(error, "cannot write")) << error.what();
+  EXPECT_FALSE(has_partial_file(folder.file("set.h5")));
 }
 
 }  // namespace

@@ -5,6 +5,7 @@
 
 #include "data/io/bytes_file.h"
 #include "tests/data/imports.h"
+#include "tests/support/partial_files.h"
 
 namespace lockstep::data::import_idx_test {
 namespace {
@@ -67,7 +68,7 @@ TEST_F(IdxTest, label_beyond_the_stated_classes_is_refused_and_leaves_no_file) {
   EXPECT_TRUE(mentions(error, "sample 2") && mentions(error, "label 2") && mentions(error, "2 classes"))
       << error.what();
   EXPECT_FALSE(std::filesystem::exists(folder_.file("out.h5")));
-  EXPECT_FALSE(std::filesystem::exists(folder_.file("out.h5.partial")));
+  EXPECT_FALSE(has_partial_file(folder_.file("out.h5")));
 }
 
 TEST_F(IdxTest, header_whose_product_overflows_is_refused_not_believed) {

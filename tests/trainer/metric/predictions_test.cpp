@@ -13,6 +13,7 @@
 #include "data/hdf5/hdf5_file.h"
 #include "models/ops/kernel.h"
 #include "tests/models/model_support.h"
+#include "tests/support/partial_files.h"
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/inference/evaluation_run.h"
@@ -110,7 +111,7 @@ TEST_F(Predictions, are_of_as_many_microbatches_as_asked_for_and_never_of_more_s
 TEST_F(Predictions, take_the_place_of_an_older_file_and_leave_nothing_else) {
   EXPECT_EQ(table(1, {}).loss.size(), static_cast<std::size_t>(kSamples));
   EXPECT_EQ(table(3, {}).loss.size(), static_cast<std::size_t>(kSamples));
-  EXPECT_FALSE(fs::exists(file("p.h5.partial")));
+  EXPECT_FALSE(has_partial_file(file("p.h5")));
 }
 
 TEST_F(Predictions, leave_the_files_of_others_alone) {
@@ -123,7 +124,7 @@ TEST_F(Predictions, leave_the_files_of_others_alone) {
 TEST_F(Predictions, that_would_take_the_place_of_a_folder_are_refused_and_leave_nothing) {
   expect_error(Fault::data, {file("run"), "directory"},
                [&] { static_cast<void>(evaluate(1, {}, file("run"))); });
-  EXPECT_FALSE(fs::exists(file("run.partial")));
+  EXPECT_FALSE(has_partial_file(file("run")));
   EXPECT_TRUE(fs::exists(file("run") + "/checkpoints/latest"));
 }
 
@@ -197,9 +198,9 @@ TEST_F(Predictions, that_end_early_leave_nothing) {
   {
     const auto written = small_file(file("s.h5"));
     add_two(*written, {1, 2}, 2);
-    EXPECT_TRUE(fs::exists(file("s.h5.partial")));
+    EXPECT_TRUE(has_partial_file(file("s.h5")));
   }
-  EXPECT_FALSE(fs::exists(file("s.h5.partial")));
+  EXPECT_FALSE(has_partial_file(file("s.h5")));
   EXPECT_FALSE(fs::exists(file("s.h5")));
 }
 
@@ -210,7 +211,7 @@ TEST_F(Predictions, whose_place_is_taken_while_they_are_made_leave_nothing) {
   fs::create_directories(file("s.h5"));
   expect_error(Fault::data, {"cannot write", file("s.h5")}, [&] { written->finish(); });
   written.reset();
-  EXPECT_FALSE(fs::exists(file("s.h5.partial")));
+  EXPECT_FALSE(has_partial_file(file("s.h5")));
 }
 
 TEST(EvaluatedSamples, no_limit_overflows_into_fewer) {

@@ -3,12 +3,15 @@
 
 #include <gtest/gtest.h>
 
+#include <sys/resource.h>
+#include <csignal>
 #include <cstring>
 #include <filesystem>
 #include <fstream>
 #include <iterator>
 
 #include "core/error.h"
+#include "tests/support/partial_files.h"
 #include "tests/trainer/weights/weights_subject.h"
 
 namespace lockstep::trainer::safetensors_test {
@@ -65,7 +68,7 @@ TEST_F(Safetensors, written_file_has_the_published_format) {
             R"({"__metadata__":{"format":"pt"},"a":{"data_offsets":[0,4],"dtype":"F32","shape":[1,1]},)"
             R"("b":{"data_offsets":[4,12],"dtype":"F32","shape":[2]}})");
   EXPECT_EQ(whole.substr(8 + header_bytes), bytes_of(std::vector<float>{3.f, 1.5f, -2.f}));
-  EXPECT_FALSE(std::filesystem::exists(path() + ".partial"));
+  EXPECT_FALSE(has_partial_file(path()));
 }
 
 TEST_F(Safetensors, own_file_is_replaced_whatever_its_tensors_are_called) {
@@ -166,15 +169,20 @@ TEST_F(Safetensors, unwritable_path_is_named_and_leaves_nothing) {
   EXPECT_NE(what.find("no/such/folder"), std::string::npos) << what;
   std::filesystem::create_directory(path("taken"));
   EXPECT_NE(refusal([&] { write_safetensors(path("taken"), {}); }), "no error");
-  EXPECT_FALSE(std::filesystem::exists(path("taken.partial")));
+  EXPECT_FALSE(has_partial_file(path("taken")));
 }
 
 TEST_F(Safetensors, full_disk_is_reported) {
-  if (!std::filesystem::exists("/dev/full")) GTEST_SKIP() << "no /dev/full";
-  std::filesystem::create_symlink("/dev/full", path("full.partial"));
+  rlimit before{};
+  ::getrlimit(RLIMIT_FSIZE, &before);
+  const rlimit small{1024, before.rlim_max};
+  const auto handler = std::signal(SIGXFSZ, SIG_IGN);
+  ::setrlimit(RLIMIT_FSIZE, &small);
   const std::string what = refusal([&] {
     write_safetensors(path("full"), {{"a", {Shape{4096}, std::vector<float>(4096)}}});
   });
+  ::setrlimit(RLIMIT_FSIZE, &before);
+  std::signal(SIGXFSZ, handler);
   EXPECT_NE(what.find("full"), std::string::npos) << what;
   EXPECT_FALSE(std::filesystem::exists(path("full")));
 }
