@@ -95,9 +95,11 @@ void Hdf5File::write_texts(const std::string& name, const std::vector<std::strin
   H5Tset_cset(type.id(), H5T_CSET_UTF8);
   const auto extent = static_cast<hsize_t>(rows);
   const auto space = owned(H5Screate_simple(1, &extent, nullptr), H5Sclose);
+  const auto creation = owned(H5Pcreate(H5P_DATASET_CREATE), H5Pclose);
+  H5Pset_obj_track_times(creation.id(), false);  // equal data makes equal files
   const auto dataset = owned(first > 0 ? H5Dopen2(state_->id(), name.c_str(), H5P_DEFAULT)
                                        : H5Dcreate2(state_->id(), name.c_str(), type.id(), space.id(),
-                                                    H5P_DEFAULT, H5P_DEFAULT, H5P_DEFAULT),
+                                                    H5P_DEFAULT, creation.id(), H5P_DEFAULT),
                              H5Dclose);
   if (dataset.valid() && texts.empty()) return;
   const Selection block = select(dataset.id(), Shape{rows}, first, std::ssize(texts));

@@ -17,7 +17,10 @@ constexpr int kDeepest = 32;
 std::string Hdf5File::identity(const std::string& name) const {
   const Hdf5Guard guard;
   const auto object = owned(H5Oopen(state_->id(), name.c_str(), H5P_DEFAULT), H5Oclose);
-  if (!object.valid()) return path() + ":" + name;  // a member of a compound type
+  const std::size_t slash = name.rfind('/');  // a member of a compound type is no object
+  if (!object.valid())
+    return slash == std::string::npos || slash == 0 ? path() + name
+                                                    : identity(name.substr(0, slash)) + name.substr(slash);
   std::string file(static_cast<std::size_t>(std::max<ssize_t>(0, H5Fget_name(object.id(), nullptr, 0))), ' ');
   H5Fget_name(object.id(), file.data(), file.size() + 1);
   std::error_code failure;

@@ -41,7 +41,10 @@ void Gathering::assign_splits(const std::vector<std::string>& sources, SkippedIn
   for (const Match& match : matches_) {
     names.push_back(name_of_match(match, lead_));
     paths.push_back(split_path(match, sources));
-    identities.push_back(file_of(match).identity(matched_object(match, lead_)));
+    std::string& identity = identities.emplace_back();
+    for (const std::string& source : sources)
+      identity += names_dataset(source) ? file_of(match).identity(with_words(source, match.words))
+                                        : constant_text(match, source);
   }
   std::vector<SplitKind> splits =
       settings_.given("splits") ? stated_splits(names, settings_, skipped) : splits_in_paths(paths, skipped);

@@ -45,11 +45,11 @@ constexpr Setting kNumpyOwnSettings[] = {
 };
 constexpr auto kNumpySettings = with_output(kNumpyOwnSettings);
 
-/// Follows links to directories, but enters none twice.
-void list_numpy_files(const fs::path& folder, std::set<std::string>& entered, std::vector<std::string>& files,
+/// Follows links to directories, unless they form a cycle.
+void list_numpy_files(const fs::path& folder, std::set<std::string> entered, std::vector<std::string>& files,
                       SkippedInputs& skipped) {
   if (!entered.insert(file_identity(folder)).second)
-    return skipped.add("link(s) to a directory that is read already", folder);
+    return skipped.add("link(s) to a parent directory", folder);
   std::error_code failure;
   const std::set<fs::path> entries(fs::directory_iterator(folder, failure), {});
   if (failure)
@@ -78,8 +78,7 @@ std::vector<std::string> numpy_files(const std::vector<std::string>& patterns, S
       continue;
     }
     const auto before = std::ssize(files);
-    std::set<std::string> entered;
-    list_numpy_files(path, entered, files, skipped);
+    list_numpy_files(path, {}, files, skipped);
     if (std::ssize(files) == before)
       throw Error(Fault::data, fmt::format("'{}' contains no .npy or .npz files", path), "check the path");
     std::sort(files.begin() + before, files.end());
@@ -98,8 +97,8 @@ std::vector<SplitKind> splits_of_arrays(const std::vector<std::string>& files, c
   for (const std::string& file : files) {
     const SplitKind own =
         std::max(parse_file_name(file).kind, others_train ? SplitKind::train : SplitKind::none);
-    // Only the split of the name is kept: that of x.npy is train if it is beside x_test.npy.
-    paths.push_back(fs::path(file).parent_path() / fmt::format("{} file", split_name(own)));
+    // x.npy is training data if it is beside x_test.npy.
+    paths.push_back(own == SplitKind::none ? file : fmt::format("{} ({})", file, split_name(own)));
     identities.push_back(file_identity(file));
   }
   std::vector<SplitKind> splits =

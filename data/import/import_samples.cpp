@@ -195,12 +195,24 @@ std::vector<PlannedSplit> plan_splits(const Options& settings, SkippedInputs& sk
   const std::vector<std::string> stored = splits_of_files(paths);
   const ChosenSplit training = choose_training_split(paths, "train");
   std::vector<SplitKind> kinds(paths.size(), SplitKind::train);
-  const auto trains = [&](const std::string& path) { return has_split({path}, training.name); };
-  // Files with several splits may be named after them, so only those with training data count.
+  // Other files may have any name, because they keep their own splits.
+  std::vector<std::string> trained;
+  std::vector<std::size_t> places;
+  for (std::size_t i = 0; i < paths.size(); ++i) {
+    const Hdf5File file = Hdf5File::open(paths[i]);
+    if (splits_of(file).empty()) skipped.add("file(s) without samples", paths[i]);
+    for (const std::string& group : file.groups())
+      if (std::ranges::count(stored, group) == 0)
+        skipped.add("group(s) without samples", paths[i] + ":/" + group);
+    if (!find_split(file, training.name)) continue;
+    trained.push_back(paths[i]);
+    places.push_back(i);
+  }
   if (settings.given("splits")) {
     kinds = stated_splits(paths, settings, skipped);
-  } else if (stored.size() == 1 || std::ranges::all_of(paths, trains)) {
-    kinds = splits_in_paths(paths, skipped);
+  } else {
+    const std::vector<SplitKind> named = splits_in_paths(trained, skipped);
+    for (std::size_t i = 0; i < places.size(); ++i) kinds[places[i]] = named[i];
   }
   std::vector<std::string> identities;
   std::ranges::transform(paths, std::back_inserter(identities), file_identity);

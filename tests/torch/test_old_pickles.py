@@ -2,6 +2,7 @@
 old_pickles/write.py."""
 
 import pickle
+import subprocess
 import sys
 from pathlib import Path
 
@@ -60,3 +61,8 @@ def test_the_reader_need_not_import_lockstep(tmp_path):
         "print(pickle.loads(b'clockstep._horovod.process_sets\\nProcessSet\\n.')([1]).ranks)"
     )
     assert launch([sys.executable, "-c", code], tmp_path).strip() == "[1]"
+
+
+def test_the_package_has_the_version_of_the_program():
+    printed = subprocess.check_output([PROGRAM, "--version"], text=True)
+    assert printed.split()[1] == lockstep.__version__

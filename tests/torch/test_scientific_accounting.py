@@ -85,6 +85,10 @@ def draw_tree(rng):
             Path("train/links/all").mkdir(parents=True, exist_ok=True)
             link = h5py.ExternalLink(str(path.absolute()), f"/s{100 * number}")
             write(f"train/links/all/{number}.h5", leak=link)
+            with h5py.File(f"train/links/all/{number}.h5", "a") as file:
+                file["copy/x"] = h5py.ExternalLink(link.filename, f"/s{100 * number + 1}/x")
+                file["copy"].attrs["label"] = 1
+            others += 1
             others += 1
     return ids, others, files[0][0]
 
@@ -141,6 +145,14 @@ def test_an_unclear_split_stops_the_import_until_it_is_stated(lockstep, paths):
     assert "--splits" in output and paths[1] in output
     select(lockstep, options["tensors"], f"--splits=[test={paths[1]}]", files="*/*.h5")
     assert first_values() == dict(train=[0], test=[1])
+
+
+def test_files_and_groups_beside_the_splits_are_reported(lockstep):
+    write(**{"train/x": np.ones((2, 3)), "train/y": [0, 1], "notes/seen": [1]})
+    write("empty.h5")
+    output = lockstep("data", "import", "hdf5", "--input", "*.h5", "--output", "o.h5")
+    assert "1 group(s) without samples, such as 'd.h5:/notes'" in output
+    assert "1 file(s) without samples, such as 'empty.h5'" in output
 
 
 def test_matches_without_a_partner_or_without_rows_are_reported(lockstep):

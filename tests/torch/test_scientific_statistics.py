@@ -23,9 +23,9 @@ TRAIN = "train", "c.yaml", "--run-dir", "r"
 
 
 def with_a_rare_value():
-    """Returns rows of which a sample of 1,024 misses the last, as it is seeded."""
+    """Returns rows with one large value, which the seeded sample of release 0.7 misses."""
     x = np.random.default_rng(0).normal([300, 0], [10, 1e-6], (40_000, 2))
-    x[-1, 1] = 50
+    x[-2, 1] = 50
     return x
 
 
@@ -41,7 +41,7 @@ def test_a_run_of_release_0_7_keeps_its_sample_and_reports_the_outlier(lockstep)
     write(x=x, label=labels(len(x)))
     options = sets("batch.global=1000")
     output = lockstep(*TRAIN, *options, *sets("data.statistics=sampled", "train.steps=40"))
-    assert "sample 39999 of split '/': column 1 is" in output
+    assert "sample 39998 of split '/': column 1 is" in output
     schema = json.loads(Path("r/samples.json").read_text())
     schema["facts"]["statistics"] = "auto"
     Path("r/samples.json").write_text(json.dumps(schema))
