@@ -6,7 +6,6 @@
 #include <utility>
 
 #include <sys/resource.h>
-#include <sys/stat.h>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -31,13 +30,6 @@ std::list<const Hdf5File::State*>& open_files() {
 /// this variable once, so it is set before anything else runs.
 [[gnu::constructor(101)]] void disable_hdf5_locking() { ::setenv("HDF5_USE_FILE_LOCKING", "FALSE", 1); }
 
-/// Tells a file from another that took its name.
-std::string identity_of_file(const std::string& path) {
-  struct stat found {};
-  if (::stat(path.c_str(), &found) != 0) return "none";
-  return fmt::format("{} {} {}", found.st_dev, found.st_ino, found.st_size);
-}
-
 }  // namespace
 
 /// An eighth of what the process may have leaves room for others.
@@ -58,7 +50,7 @@ Hdf5Handle open_to_read(const std::string& path) {
 }
 
 Hdf5File::State::State(std::string file_path, Hdf5Handle open, bool lasting)
-    : path(std::move(file_path)), handle(std::move(open)), identity_(lasting ? "" : identity_of_file(path)) {
+    : path(std::move(file_path)), handle(std::move(open)), identity_(lasting ? "" : file_identity(path)) {
   if (!lasting) (void)id();
 }
 
@@ -78,7 +70,7 @@ hid_t Hdf5File::State::id() const {
   auto& files = open_files();
   if (!files.empty() && files.front() == this) return handle.id();
   files.remove(this);
-  if (!handle.valid() && identity_of_file(path) == identity_) handle = open_to_read(path);
+  if (!handle.valid() && file_identity(path) == identity_) handle = open_to_read(path);
   if (!handle.valid())
     throw Error(Fault::data, fmt::format("'{}' was modified or removed while it was being read", path),
                 "do not modify data files until the command has finished");

@@ -1,6 +1,5 @@
 // Hdf5File::walk(): links make a file's groups a graph, and a group may contain itself.
 #include <algorithm>
-#include <filesystem>
 #include <map>
 
 #include "data/hdf5/hdf5_types.h"
@@ -23,10 +22,8 @@ std::string Hdf5File::identity(const std::string& name) const {
                                                     : identity(name.substr(0, slash)) + name.substr(slash);
   std::string file(static_cast<std::size_t>(std::max<ssize_t>(0, H5Fget_name(object.id(), nullptr, 0))), ' ');
   H5Fget_name(object.id(), file.data(), file.size() + 1);
-  std::error_code failure;
-  const std::string real = std::filesystem::canonical(file, failure);
   // HDF5's number of the file comes first, and changes whenever the file is opened again.
-  return (failure ? file : real) + identity_of(H5Oget_info, object.id()).substr(sizeof H5O_info_t::fileno);
+  return file_identity(file) + identity_of(H5Oget_info, object.id()).substr(sizeof H5O_info_t::fileno);
 }
 
 std::vector<Hdf5Group> Hdf5File::walk() const {

@@ -212,7 +212,8 @@ void SetWriter::fact(const std::string& key, std::span<const double> numbers) {
 }
 void SetWriter::fact(const std::string& key, std::int64_t number) { state_->facts.emplace_back(key, number); }
 void SetWriter::note(const std::string& sentence) {
-  if (!sentence.empty()) state_->written.notes.push_back(sentence);
+  if (!sentence.empty() && std::ranges::count(state_->written.notes, sentence) == 0)
+    state_->written.notes.push_back(sentence);
 }
 
 void SetWriter::begin_split(const std::string& name, const std::vector<TensorSpec>& tensors) {

@@ -149,7 +149,10 @@ ImageListing list_masked_images(const MaskFolders& folders) {
                                           folders.masks, abbreviated_list(unmasked));
   if (!unmasked.empty() && (!folders.skip_unmasked || paired == 0))
     throw Error(Fault::data, missing,
-                "give each mask the name of its image, or skip these images with --skip-unmasked");
+                paired == 0
+                    ? "give each mask the name of its image; if names repeat, its path below --masks must be "
+                      "that of the image below --input"
+                    : "give each mask the name of its image, or skip these images with --skip-unmasked");
   if (!unmasked.empty()) listing.notes.push_back(missing + "; they are skipped");
   if (!index.suffix().empty())
     listing.notes.push_back(fmt::format("the names of the masks end in '{}'", index.suffix()));

@@ -19,9 +19,9 @@ constexpr std::string_view kEither = "eval";
 /// Words that say nothing more.
 constexpr std::array<std::string_view, 10> kFillers{"set",   "data", "dataset", "split",  "images",
                                                     "image", "imgs", "img",     "folder", "pictures"};
-constexpr std::array<std::string_view, 12> kKindsOfFile{"images",     "image",    "imgs",       "img",
-                                                        "jpegimages", "pictures", "photos",     "annotations",
-                                                        "masks",      "labels",   "annotation", "trimaps"};
+constexpr std::array<std::string_view, 14> kKindsOfFile{
+    "images",      "image", "imgs",   "img",        "jpegimages", "pictures", "photos",
+    "annotations", "masks", "labels", "annotation", "trimaps",    "mask",     "label"};
 
 /// "SegTrain_2017" becomes seg, train: lower-case runs of letters.
 std::vector<std::string> words_of(const std::string& name) {

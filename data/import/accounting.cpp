@@ -61,6 +61,13 @@ std::vector<std::string> input_files(const std::vector<std::string>& patterns, S
         files.push_back(path);
       }
     }
+    // glob() passes over a broken link in the place of a directory.
+    for (auto folder = std::filesystem::path(pattern).parent_path();
+         folder.string().find('*') != std::string::npos; folder = folder.parent_path())
+      for (const std::string& path : expand_globs({folder}))
+        if (std::error_code failure; !std::filesystem::exists(path, failure))
+          throw Error(Fault::data, "the link '" + path + "' leads nowhere",
+                      "restore its target, or remove it");
     if (files.size() == before)
       throw Error(Fault::data, "'" + pattern + "' matches only hidden and system files", "check the path");
   }
@@ -117,7 +124,7 @@ std::vector<SplitKind> stated_splits(const std::vector<std::string>& paths, cons
     if (!is_used)
       throw Error(
           Fault::config,
-          fmt::format("'{}' in --splits selects nothing among paths such as '{}'", rule, paths.back()),
+          fmt::format("'{}' in --splits selects nothing new among paths such as '{}'", rule, paths.back()),
           "write train=, validation= or test= and a pattern for whole names in the path; the first match "
           "applies");
   }
@@ -146,12 +153,6 @@ std::string yaml_string(const std::string& text) {
   std::string yaml = "'";
   for (const char c : text) yaml.append(c == '\'' ? 2 : 1, c);
   return yaml + "'";
-}
-
-std::string file_identity(const std::string& path) {
-  std::error_code failure;
-  const std::string real = std::filesystem::canonical(path, failure);
-  return failure ? path : real;  // a member of an archive has no path in the file system
 }
 
 void require_plausible_classes(std::vector<std::int32_t> labels, const std::vector<std::string>& names,

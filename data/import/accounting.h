@@ -58,9 +58,6 @@ void skip_repeats(const std::vector<std::string>& paths, const std::vector<std::
 /// The text as a YAML string, for the settings of an importer that another one runs.
 [[nodiscard]] std::string yaml_string(const std::string& text);
 
-/// Equal for all paths and links that lead to one file.
-[[nodiscard]] std::string file_identity(const std::string& path);
-
 /// Throws Fault::config if nearly every label is unique, or the class names are measurements, unless the
 /// setting "task" asks for classes.
 void require_plausible_classes(std::int64_t samples, std::int64_t classes,

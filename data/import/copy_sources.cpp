@@ -154,6 +154,8 @@ Written copy_sources(std::vector<ImportSource> sources, const std::vector<Import
   std::map<std::string, std::string> origins;
   for (const ImportSource& source : sources) origins[source.tensor.spec.name] = source.where;
   SetWriter writer(settings);
+  if (settings.real("validation_fraction") > 0 && std::ranges::count(held, true) == 0)
+    writer.note(kNothingHeldOut);
   Copier copier(writer, std::move(sources), measures);
   for (const SplitKind kind : {SplitKind::train, SplitKind::validation, SplitKind::test}) {
     std::vector<bool> chosen(held.size());

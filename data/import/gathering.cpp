@@ -47,8 +47,8 @@ void require_alike_pieces(const StoredTensor& first, const StoredTensor& piece) 
     throw Error(Fault::data,
                 fmt::format("samples of {} have shape {}, but those of {} have {}", piece.where,
                             piece.spec.shape.text(), first.where, first.spec.shape.text()),
-                "crop or pad the samples to one shape; if the first axis of each match counts samples, use "
-                "--sample-axes 1");
+                "crop or pad the samples in a model file's dataset(): see 'Other layouts' in "
+                "docs/guides/importing-data.md");
   const bool mixes_bytes = (piece.spec.dtype == Dtype::u8) != (first.spec.dtype == Dtype::u8);
   if ((mixes_bytes && !is_target_name(piece.spec.name)) || piece.names.empty() != first.names.empty())
     throw Error(Fault::data,

@@ -37,6 +37,7 @@ class Gathering {
   [[nodiscard]] StoredTensor open(const std::string& source, const std::string& name,
                                   BlockCache& cache) const;
 
+  [[nodiscard]] bool has_several_files() const noexcept { return files_.size() > 1; }
   /// The matches, in the order of their rows.
   [[nodiscard]] std::vector<ImportPart> parts() const;
   /// TimeSeries::starts: each match starts a series, unless it is one sample.

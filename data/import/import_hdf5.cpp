@@ -160,7 +160,10 @@ ImportSource open_mapping(const Hdf5File& file, const Gathering* gathering, cons
   auto [name, paths] = names_in(mapping);
   if (settings.text("task") == "numbers" && is_class_name(name))
     name = "target";  // training goes by the name
-  ImportSource source{.where = fmt::format("'{}:{}'", file.path(), paths)};
+  ImportSource source{
+      .where =
+          fmt::format("'{}:{}'{}", file.path(), paths,
+                      gathering != nullptr && gathering->has_several_files() ? " and further files" : "")};
   for (const auto& path : datasets_in(file, paths)) {
     // Places are read in order: one block is enough.
     source.caches.push_back(std::make_unique<BlockCache>(SequentialReading{settings.text("output")}));

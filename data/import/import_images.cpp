@@ -8,7 +8,9 @@
 #include <filesystem>
 #include <mutex>
 #include <optional>
+#include <set>
 #include <thread>
+#include <unordered_set>
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
@@ -201,6 +203,8 @@ class ImagesImporter {
   ChannelStatistics statistics_;
   bool labels_;
   ImageReport report_;
+  SkippedInputs skipped_;
+  std::unordered_set<std::size_t> trained_;  ///< hashes of the stored training images
   std::optional<MaskConverter> masks_;
   std::optional<BoxConverter> boxes_;
 };
@@ -288,16 +292,29 @@ void ImagesImporter::write_split(SetWriter& writer, const ListedSplit& split, bo
       if (!report(path, outcomes[i])) continue;
       const std::vector<std::byte*> starts = sample(i);
       if (measured) (void)statistics_.add(starts[0], 1);
+      const std::size_t pixels =
+          std::hash<std::string_view>()({reinterpret_cast<const char*>(starts[0]), tensors_[0].bytes()});
+      if (measured) trained_.insert(pixels);
+      if (!measured && trained_.contains(pixels))
+        skipped_.add("held-out image(s) with the pixels of a training image", path, "kept");
       writer.append(1, std::vector<const std::byte*>(starts.begin(), starts.end()), path);
     }
   }
 }
 
 Written ImagesImporter::run(ImageListing& listing) {
-  SkippedInputs skipped;
-  if (!boxes_ || settings_.given("splits")) settle_splits(listing, settings_, skipped);
+  if (!boxes_ || settings_.given("splits")) settle_splits(listing, settings_, skipped_);
   std::vector<std::int32_t> labels;
   for (const ListedImage& image : listing.splits[0].images) labels.push_back(image.label);
+  const std::set<std::int32_t> taught(labels.begin(), labels.end());
+  for (const ListedSplit& split : listing.splits)
+    for (const ListedImage& image : split.images)
+      if (labels_ && settings_.given("splits") && !taught.contains(image.label))
+        throw Error(Fault::config,
+                    fmt::format("--splits leaves the class '{}' without training images",
+                                listing.class_names[static_cast<std::size_t>(image.label)]),
+                    "the first directories are the classes; if the classes are further down, pass a label "
+                    "file with --labels");
   if (labels_) require_plausible_classes(labels, listing.class_names, settings_);
   if (!listing.has_splits && listing.splits.size() == 1) draw_test(listing, labels);
   SetWriter writer(settings_);
@@ -323,7 +340,7 @@ Written ImagesImporter::run(ImageListing& listing) {
   }
   writer.fact("background", settings_.text("background"));
   if (form_.fit != ImageFit::crop) writer.fact("fit", settings_.text("fit"));
-  return skipped.report(writer.finish());
+  return skipped_.report(writer.finish());
 }
 
 Written import_images(const Options& settings) {

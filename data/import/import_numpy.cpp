@@ -225,6 +225,16 @@ Written import_numpy(const Options& settings) {
   for (NumpyArray& array : named_arrays(labels, std::span(splits).last(labels.size()), "y", renaming))
     arrays.push_back(std::move(array));
   renaming.check_all_found();
+  std::erase_if(arrays, [&, count = arrays.size()](const NumpyArray& array) {
+    if (array.header.shape.rank() > 0 || count == 1) return false;
+    if (!renaming.empty())
+      throw Error(Fault::data,
+                  fmt::format("'{}' is a single value, but the importer needs a row per sample", array.where),
+                  "read files of one sample in a model file's dataset(): see 'Other layouts' in "
+                  "docs/guides/importing-data.md");
+    skipped.add("single value(s)", array.where);
+    return true;
+  });
 
   const NumpyCopy copy(arrays, scratch_folder(settings.text("output")));
   const std::string inputs = abbreviated_list(settings.texts("input"));
@@ -243,8 +253,7 @@ Written import_numpy(const Options& settings) {
       for (std::string& note : source_notes(arrays)) written.notes.push_back(std::move(note));
     return skipped.report(written);
   } catch (const Error& cause) {
-    const Error error =
-        with_contents(cause, {copy.path()}, "select arrays with --tensors '[input=ARRAY, label=ARRAY]'");
+    const Error error = with_contents(cause, {copy.path()}, kNumpyPattern);
     throw Error(error.fault(), with_input_names(error.what()), with_input_names(error.hint()));
   }
 }

@@ -282,8 +282,11 @@ Written import_samples(const Options& settings, bool keeps_origins) {
   const auto held = draw(*trained, settings);
   const auto starts = starts_in_split(training.files, training.stored);
   copier.copy("train", *trained, starts, held, false, true);
-  if (std::ranges::find(held, true) != held.end())
+  if (std::ranges::find(held, true) != held.end()) {
     copier.copy("validation", *trained, starts, held, true, false);
+  } else if (settings.real("validation_fraction") > 0) {
+    writer.note(kNothingHeldOut);
+  }
   for (const auto& note : notes) writer.note(note);
   how.trained = trained.get();
   for (const PlannedSplit& split : std::span(plan).subspan(1)) {

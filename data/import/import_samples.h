@@ -19,6 +19,9 @@ namespace lockstep::data {
 [[nodiscard]] Written repeat_import(const std::vector<std::string>& files, const std::string& mapping,
                                     const std::string& options, const std::string& output);
 
+inline constexpr const char* kNothingHeldOut =
+    "--validation-fraction holds out nothing, because the first axis is too short";
+
 /// Index of the model input, found by name or as the only tensor other than the target; -1 if unknown.
 [[nodiscard]] int find_input(std::span<const std::string> names);
 

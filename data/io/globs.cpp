@@ -6,6 +6,7 @@
 #include <utility>
 
 #include <glob.h>
+#include <sys/stat.h>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -68,6 +69,13 @@ bool is_system_name(const std::string& name) {
       "lost+found", "@eadir",      "@recycle",  "#recycle",    "#snapshot"};
   return (name.starts_with('.') && name != "." && name != "..") ||
          std::ranges::count(kNames, to_lower_ascii(name)) > 0;
+}
+
+std::string file_identity(const std::string& path) {
+  struct stat found {};
+  return ::stat(path.c_str(), &found) != 0
+             ? path
+             : fmt::format("{} {} {}", found.st_dev, found.st_ino, found.st_size);
 }
 
 void sort_naturally(std::vector<std::string>& paths) {

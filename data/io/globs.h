@@ -13,6 +13,10 @@ enum class GlobOrder : std::uint8_t { alphabetical, natural };
 /// Whether a file or directory is hidden, or belongs to an operating system or a file server.
 [[nodiscard]] bool is_system_name(const std::string& name);
 
+/// Equal for all names and links of one file, but not for another that takes its name. A path that the file
+/// system does not know, such as that of a member of an archive, is its own identity.
+[[nodiscard]] std::string file_identity(const std::string& path);
+
 /// Sorts names so that runs of digits compare as numbers.
 void sort_naturally(std::vector<std::string>& paths);
 

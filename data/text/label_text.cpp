@@ -118,9 +118,12 @@ std::vector<std::string> merged_classes(const std::vector<std::string>& names, b
   if (const std::string text = spellings.difference(); !text.empty())
     notes.push_back(text + ", and are treated as one class");
   const auto key = keeps_case ? visible_form : caseless_form;
-  std::map<std::string, std::string> kept;  // the greatest spelling has the most lower-case letters
-  for (const std::string& name : names)
-    kept[key(name)] = std::max(kept[key(name)], spellings.preferred(name));
+  std::map<std::string, std::string> kept;  // the shortest spelling, preferably in lower case
+  for (const std::string& name : names) {
+    std::string& best = kept[key(name)];
+    const std::string& own = spellings.preferred(name);
+    if (best.empty() || std::pair(own.size(), best) < std::pair(best.size(), own)) best = own;
+  }
   std::vector<std::string> merged;
   std::ranges::copy_if(names, std::back_inserter(merged),
                        [&](const std::string& name) { return kept[key(name)] == name; });

@@ -11,6 +11,7 @@ from shell import Shell
 
 JOB_LOGS = "find . -name '*.out' -exec tail -n 25 {} +"
 HAS_JOBS = '[ -n "$(squeue --noheader)" ]'
+HAS_BACKGROUND = '[ -n "$(jobs -r)" ]'
 
 
 def reason_not_to_run(block: Block, installation: str) -> str | None:
@@ -69,7 +70,11 @@ class Reader:
         """Waits as a reader would before the next block: for the condition of an `await` marker if
         there is one, and otherwise for the jobs."""
         if condition := block.markers.get("await"):
-            hopeless = f"{HAS_JOBS} || ready || {{ {JOB_LOGS}; return 1; }}; " if self.slurm else ""
+            hopeless = (
+                f"{HAS_JOBS} || {HAS_BACKGROUND} || ready || {{ {JOB_LOGS}; return 1; }}; "
+                if self.slurm
+                else ""
+            )
             self.shell.run(
                 f"ready() {{ {condition}; }}; until ready; do {hopeless}sleep 0.2; done",
                 block.place,

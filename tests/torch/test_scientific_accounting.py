@@ -207,6 +207,35 @@ def test_all_importers_merge_spellings_of_a_class(lockstep, kind):
         assert read == ["cat", "dog", expected, "Co", "CO", "dog", "cat", "dog"]
 
 
+def test_copies_and_hard_links_of_test_images_are_reported(lockstep):
+    for value, path in enumerate(
+        ["train/a/1.png", "train/b/2.png", "test/a/3.png", "test/b/4.png"]
+    ):
+        save_image(f"photos/{path}", value)
+    os.link("photos/test/a/3.png", "photos/train/a/link.png")
+    save_image("photos/train/b/copy.png", 3)
+    command = "data import images --input photos --size 4 --output d-samples.h5".split()
+    output = lockstep(*command)
+    assert first_values() == dict(train=[0, 1, 3], test=[2, 3])
+    assert (
+        "kept 1 held-out image(s) with the pixels of a training image, such as 'photos/test/b/4"
+        in output
+    )
+    assert "class 'b' without training images" in lockstep(*command, "--splits=[test=b]", status=2)
+
+
+def test_what_cannot_be_had_is_not_passed_over(lockstep):
+    write_at("all/a/1.h5", x=np.ones((1, 4, 3)), y=np.ones((1, 4, 3)))
+    options = "input=/x, target=/y", "--sample-axes=2", "--validation-fraction=0.5"
+    assert "holds out nothing" in select(lockstep, *options, files="all/*/*.h5")
+    os.symlink("gone", "all/b")
+    assert "'all/b' leads nowhere" in select(lockstep, *options, files="all/*/*.h5", status=3)
+    np.savez("d.npz", data=np.ones((9, 3)), arrival=5)
+    command = "data import numpy --input d.npz --output o.h5".split()
+    assert "skipped 1 single value(s)" in lockstep(*command)
+    assert "Other layouts" in lockstep(*command, "--tensors=[input=data, target=arrival]", status=3)
+
+
 def test_a_class_per_sample_needs_the_option_and_a_directory_can_be_the_class(lockstep):
     for i in range(12):
         write_at(f"{('valid', 'broken')[i % 2]}/run_{i}.h5", x=np.full(3, i))

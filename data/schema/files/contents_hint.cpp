@@ -6,6 +6,7 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "data/image/image_tree.h"
+#include "data/io/numpy_array.h"
 #include "data/schema/split_location.h"
 #include "data/tensor_names.h"
 
@@ -56,11 +57,11 @@ std::string contents_hint(const std::string& path, const char* pattern) try {
   std::vector<std::string> lines;
   list_contents(file, "", lines);
   return fmt::format(
-      "'{}' begins with (`lockstep data info` lists everything):\n    {}\n  hint: {}\n  hint: for other "
+      "'{}' begins with:\n    {}\n  hint: {}\n  hint: for other "
       "layouts, such as a "
       "file per variable or an array per class in several files, read the data in a model file's dataset(): "
       "see 'Other layouts' in docs/guides/importing-data.md",
-      file.path(), fmt::join(lines, "\n    "), pattern);
+      file.path(), fmt::join(lines, "\n    "), is_numpy_file(file.path()) ? kNumpyPattern : pattern);
 } catch (const Error&) {  // the caller has a better one
   return {};
 }

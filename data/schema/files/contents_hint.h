@@ -14,6 +14,10 @@ inline constexpr const char* kHdf5Pattern =
     "A source is /DATASET, /DATASET/MEMBER or /OBJECT@ATTRIBUTE; * matches any name, label=* takes that name "
     "as the class, and + joins columns";
 
+inline constexpr const char* kNumpyPattern =
+    "`lockstep data import numpy` selects arrays with a row per sample: --tensors '[input=ARRAY, "
+    "label=ARRAY]'";
+
 /// What the file holds, and `pattern`. Empty if the file is Lockstep's own, has an input and a target with
 /// the usual names, or cannot be read.
 [[nodiscard]] std::string contents_hint(const std::string& path, const char* pattern = kHdf5Pattern);
