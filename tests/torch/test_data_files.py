@@ -47,7 +47,9 @@ def imported(lockstep, tmp_path):
         with h5py.File(tmp_path / "out.h5") as file:
             file.visititems(
                 lambda name, each: arrays.update(
-                    {name: each[()].tolist()} if hasattr(each, "shape") else {}
+                    {name: each[()].tolist()}
+                    if hasattr(each, "shape") and "/origin/" not in name
+                    else {}
                 )
             )
         return {
