@@ -173,8 +173,10 @@ void require_plausible_classes(std::int64_t samples, std::int64_t classes,
   const auto is_number_or_blank = [](const std::string& name) {
     return number_in(name, '.') || is_missing_cell(name);
   };
-  const bool are_numbers = std::ranges::all_of(names, is_number_or_blank) &&
-                           (std::ranges::any_of(names, is_fraction) || std::ranges::count(names, "") > 0);
+  const std::ptrdiff_t fractions = std::ranges::count_if(names, is_fraction);
+  const bool are_numbers =
+      2 * fractions > std::ssize(names) || (std::ranges::all_of(names, is_number_or_blank) &&
+                                            (fractions > 0 || std::ranges::count(names, "") > 0));
   if (are_numbers)
     throw Error(Fault::config,
                 fmt::format("numbers would become classes: {}", excerpt(abbreviated_list(names))),

@@ -1,6 +1,8 @@
 // Arrays of HDF5 files for a model that learned from arrays or pictures, under any of the usual names. A
 // model of super-resolution takes coarse fields, which are what it is used on, and whole ones, which it
 // coarsens as in its training.
+#include <sys/stat.h>
+
 #include <algorithm>
 #include <cmath>
 #include <filesystem>
@@ -194,12 +196,15 @@ class Arrays final : public UnlabelledSamples {
     const std::string copy =
         gathered_.emplace(std::filesystem::temp_directory_path(unknown) / "lockstep-inputs").temporary_path();
     notes_.push_back(fmt::format("reading {}, as the import of the training data did", mapping));
+    const mode_t usual = ::umask(0077);  // other users can list the directory of the copy
     try {
       std::ranges::move(form.gather(paths, mapping, known.fact("source_options"), copy).notes,
                         std::back_inserter(notes_));
     } catch (const Error& error) {
+      ::umask(usual);
       throw Error(error.fault(), error.what(), notes_.front() + "; " + error.hint());
     }
+    ::umask(usual);
     form.split = "train";
     open(copy, known, form, name);
   }

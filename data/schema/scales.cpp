@@ -31,7 +31,7 @@ constexpr std::int64_t kMostBytes = 256 << 20;    ///< of them
 constexpr double kSmallest = 0.01, kLargest = 3;  ///< root mean squares that trainings cope with
 
 constexpr std::int64_t kMeasuredVectors = 1024;    ///< each has only one value per column
-constexpr std::int64_t kCompleteBytes = 64 << 20;  ///< every rank can read that much in about a second
+constexpr std::int64_t kCompleteBytes = 64 << 20;  ///< every rank reads them at start-up
 constexpr double kLargestFloat = 1e37;             ///< leaves f32 room for outliers
 
 constexpr std::size_t kMostNamed = 8;  ///< channels whose numbers a note tells

@@ -273,6 +273,26 @@ def test_blanks_among_numbers_are_missing_values_and_booleans_are_classes(lockst
         assert list(file["train/label"]) == [0, 1] * 3
 
 
+def test_measurements_beside_a_word_do_not_become_classes(lockstep):
+    names = np.array(["1.5", "2.5", "3.5", "unknown"] * 4, "S")
+    write(x=np.ones((16, 3)), label=names)
+    assert "numbers would become classes" in select(lockstep, "input=/x, label=/label", status=2)
+    assert "4 classes" in select(lockstep, "input=/x, label=/label", "--task=classes")
+
+
+def test_the_gathered_copy_of_predict_is_private(lockstep, tmp_path):
+    write(t=np.arange(20_000.0), p=np.ones(20_000), rate=np.arange(20_000) / 7)
+    select(lockstep, "input=/t+/p, target=/rate")
+    train(lockstep, "loss=mse")
+    environment = {**os.environ, "TMPDIR": str(tmp_path)}
+    command = [PROGRAM, "predict", "r", "d.h5"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment, umask=0o022) as running:
+        running.stdout.readline()  # the full pipe then keeps it running
+        modes = [each.stat().st_mode & 0o777 for each in tmp_path.glob("lockstep-inputs*")]
+        running.communicate()
+    assert modes == [0o600] and not list(tmp_path.glob("lockstep-inputs*"))
+
+
 def test_a_boolean_column_of_pytables_is_a_label(lockstep):
     tables = pytest.importorskip("tables")
     rows = np.array(
