@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The results of the long stages, with which `.ci/run --all` continues where it stopped. .ci/run sources this file.
+# The results of the long stages, with which `.ci/run --all` and `--release` continue where they stopped. .ci/run sources this file.
 # Each line of the record has a Git tree, a stage, its exit status and its seconds. Later lines replace earlier ones.
 record_file=${XDG_STATE_HOME:-$HOME/.local/state}/lockstep/ci-record
 mkdir -p "${record_file%/*}" && touch "$record_file"
@@ -27,10 +27,13 @@ every_stage() {
   done
 }
 
-# results TREES: prints for each stage its last status on this source or one of these trees (- if it has not run), the seconds and the
+# shellcheck disable=SC2154 # .ci/run sets `selection`
+selected_stages() { if [ "$selection" = --release ]; then awk '/^[a-z]/ { print $1 }' .ci/release-stages; else every_stage; fi; }
+
+# results TREES: prints for each selected stage its last status on this source or one of these trees (- if it has not run), the seconds and the
 # tree. The last column is the position of its last result on any source, or 0 unless that was a pass.
 results() {
-  every_stage | awk -v trees="$tree ${1//$'\n'/ }" -v record="$record_file" '
+  selected_stages | awk -v trees="$tree ${1//$'\n'/ }" -v record="$record_file" '
     BEGIN {
       while ((getline <record) > 0) {
         if (index(" " trees, " " $1)) found[$2] = $3 " " $4 " " substr($1, 1, 8)

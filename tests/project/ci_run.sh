@@ -42,6 +42,10 @@ FAILS=one expect_stages one:b 1 .ci/run --all --since HEAD~2
 CODE=8 expect_stages 'one:b style one:a two' 1 .ci/run --all
 expect 0 'ok +\./test\.sh' .ci/run change
 expect_stages '' 0 .ci/run --all
+printf '%s\n' '# a comment' 'two  # a reason' '     # continued' one:a:b >.ci/release-stages
+FAILS=two expect_stages 'one:a:b two' 1 .ci/run --release
+expect_stages two 0 .ci/run --release
+expect 0 '^\| one:a:b \| passed' .ci/run --release
 script .ci/stage/two 'date +%N >generated'
 expect 0 'two is not recorded' .ci/run two
 script .ci/stage/torch 'echo "ran torch ($*)"'
@@ -49,3 +53,6 @@ expect 0 'ran torch \(2\.1\)' .ci/run torch-old
 
 stages=$(cd "$source/.ci/stage" && LC_ALL=C && echo *)
 grep -qF "stage: [${stages// /, }]" "$source/.github/workflows/nightly.yml" || fail "nightly.yml must list these stages: $stages"
+for each in $(sed -nE 's/^([a-z0-9-]+).*/\1/p' "$source/.ci/release-stages" | xargs); do
+  [ -x "$source/.ci/stage/$each" ] || fail ".ci/release-stages has the unknown stage $each"
+done

@@ -3,7 +3,8 @@
 # tests/torch/requirements.txt installed for the python3 on PATH. The default is these parts:
 #
 #   own      the tests of this directory: contents, choice of the MPI library, data formats, training and rescue
-#   basic    the tests of tests/torch that are marked `basic`, with each MPI library
+#   checks   `lockstep check` of a model file and of a script with MPICH, whose shared memory the check's sandbox must allow
+#   basic    the tests of tests/torch that are marked `basic`, with pip's Open MPI and with MPICH. ./test.sh has Debian's Open MPI
 #   slurm    two-node jobs on the Slurm of tests/cluster/slurm.sh, with each MPI library
 #   bare     installs and trains as an ordinary user in Debian 12 and 13 systems that have only Python
 #
@@ -11,7 +12,7 @@
 set -euo pipefail
 wheel=$(realpath "${1:?give the wheel}")
 shift
-[ $# -gt 0 ] || set -- own basic slurm bare
+[ $# -gt 0 ] || set -- own checks basic slurm bare
 cd "$(dirname "$0")/../.."
 source cmake/mpi_environment.sh
 work=$(mktemp -d)
@@ -32,9 +33,13 @@ export PATH=$work/venv/bin:$PATH LOCKSTEP_WHEEL=$wheel LOCKSTEP_PROGRAM=$work/ve
 
 try_own() { python3 -m pytest -p no:cacheprovider tests/wheel; }
 
+try_checks() {
+  PATH=$work/mpich:$PATH python3 -m pytest tests/torch/test_{check.py::test_a_correct_file_passes,run_check.py::test_example_passes}
+}
+
 try_basic() {
   # Python does not recognise its environment through the link `pip`.
-  for mpi in openmpi pip mpich; do PATH=$(realpath "$work/$mpi"):$PATH python3 -m pytest -p no:cacheprovider tests/torch -m basic; done
+  for mpi in pip mpich; do PATH=$(realpath "$work/$mpi"):$PATH python3 -m pytest -p no:cacheprovider tests/torch -m basic; done
 }
 
 try_gpu_scripts() { tests/torch/gpu/run.sh -p no:cacheprovider test_gpu_{scripts,compression}.py; }

@@ -84,6 +84,14 @@ def test_images_are_imported(run, tmp_path, suffix):
     assert abs(int(pixels.max()) - 200) <= 4
 
 
+def test_compressed_numpy_archive_is_imported(run, tmp_path):
+    inputs = np.arange(24, dtype=np.float32).reshape(8, 3)
+    np.savez_compressed(tmp_path / "set.npz", x_train=inputs, y_train=np.arange(8) % 2)
+    run(PROGRAM, "data", "import", "numpy", "--input", "set.npz", "--output", "out.h5")
+    with h5py.File(tmp_path / "out.h5") as file:
+        assert sorted(file["train/input"][:].tolist()) == inputs.tolist()
+
+
 @pytest.mark.parametrize("compression", ["gzip", "lzf", "szip"])
 def test_compressed_hdf5_in_the_newest_format_trains(run, tmp_path, compression):
     labels = np.arange(256) % 2
