@@ -1,5 +1,6 @@
 // lockstep_train(). Each call runs in an isolated world and restores the process-wide state that it changes.
 #include "include/lockstep/train.h"
+#include "core/system/signals.h"
 
 #include <atomic>
 #include <cstdio>
@@ -21,7 +22,6 @@
 #include "trainer/external/external_workload.h"
 #include "trainer/files/stop_file.h"
 #include "trainer/recipe/recipe.h"
-#include "trainer/run/signals.h"
 #include "trainer/run/time_limit.h"
 #include "trainer/run/training_job.h"
 
@@ -172,7 +172,7 @@ class TrainingCall {
   static inline std::atomic<bool> active_{false};
   int threads_ = library_threads();
   std::atomic<bool> stop_{false};
-  std::optional<trainer::SignalWatch> signals_;
+  std::optional<SignalWatch> signals_;
   std::optional<trainer::StopFile> stop_file_;
   std::optional<trainer::TrainingJob> job_;
   trainer::Outcome outcome_;

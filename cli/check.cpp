@@ -147,7 +147,7 @@ int run_check(Context& context) {
   if (const std::string rule = config.part_name("sync");
       check::trial_config(config, ranks).part_name("sync") != rule)
     request.replaced_rule = rule;
-  const trainer::SignalWatch signals;
+  const SignalWatch signals;
   return check::print_verdict(request, signals);
 }
 

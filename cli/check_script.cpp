@@ -7,12 +7,12 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "core/system/input_file.h"
+#include "core/system/signals.h"
 #include "launch/ranks/launch_command.h"
 #include "launch/script/loop_settings.h"
 #include "launch/script/restart_advice.h"
 #include "launch/script/script_command.h"
 #include "tools/check/report.h"
-#include "trainer/run/signals.h"
 
 namespace lockstep::cli {
 
@@ -53,7 +53,7 @@ bool is_training_script(const std::string& file) {
 }
 
 void check_script(const cxxopts::ParseResult& words, const std::vector<std::string>& script) {
-  const trainer::SignalWatch signals;  // keeps a signal that arrives while Python starts
+  const SignalWatch signals;  // keeps a signal that arrives while Python starts
   const launch::ScriptCommand command(script);
   if (words.count("config") > 0)
     throw Error(Fault::config, "a check cannot have both a config and a script",

@@ -11,11 +11,11 @@
 
 #include "core/system/launcher.h"
 #include "core/system/path_text.h"
+#include "core/system/signals.h"
 #include "core/system/subprocess.h"
 #include "launch/container.h"
 #include "launch/ranks/launch_command.h"
 #include "trainer/external/python.h"
-#include "trainer/run/signals.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::cli {
@@ -93,7 +93,7 @@ void exec_python(const PythonCommand& command) {
   const std::vector<std::string> others = other_interpreters(command.python);
   if (!others.empty())
     ::setenv("LOCKSTEP_OTHER_PYTHONS", fmt::format("{}", fmt::join(others, "\n")).c_str(), 1);
-  trainer::hand_over_signals();
+  hand_over_signals();
   replace_process(words);
   for (const std::string& other : others) {
     words.front() = other;

@@ -20,6 +20,7 @@
 #include "cli/ranks/ranks_option.h"
 #include "comm/worlds.h"
 #include "core/system/gpu_inventory.h"
+#include "core/system/signals.h"
 #include "core/system/wrapped_rank.h"
 #include "launch/ranks/gpu_binding.h"
 #include "launch/relaunch/job_files.h"
@@ -28,7 +29,6 @@
 #include "launch/script/run_arguments.h"
 #include "launch/script/script_command.h"
 #include "slurm/job.h"
-#include "trainer/run/signals.h"
 #include "trainer/setup/convergence.h"
 #include "trainer/setup/parts.h"
 
@@ -219,7 +219,7 @@ int run_script(Context& context) {
   const launch::ScriptCommand command(given.command);
   std::optional<launch::RankRequest> request = script_ranks(*words, given);
   enter_container(context, *words, container_needs(*words, command), request);
-  const trainer::SignalWatch signals;  // a batch system may ask to stop while Python starts
+  const SignalWatch signals;  // a batch system may ask to stop while Python starts
   // A job with frozen code, or a container image, may have the script even if it does not exist here.
   if (environment_variable(slurm::kCodeVariable) == nullptr && (!request || request->container.empty()))
     command.require_file();

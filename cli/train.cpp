@@ -12,13 +12,13 @@
 #include "cli/ranks/ranks_option.h"
 #include "comm/worlds.h"
 #include "core/config/config_text.h"
+#include "core/system/signals.h"
 #include "tools/forecast/load.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/files/stop_file.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/run/resume.h"
-#include "trainer/run/signals.h"
 #include "trainer/run/time_limit.h"
 #include "trainer/run/training_job.h"
 #include "trainer/setup/parts.h"
@@ -104,7 +104,7 @@ int dry_run(const comm::World& world, const Config& config, const std::string& r
 int run_train(Context& context) {
   // First of all, for a batch system may ask while the job starts; and to the end of the process, whose exit
   // code a late signal would change.
-  static const trainer::SignalWatch& signals = *new trainer::SignalWatch;
+  static const SignalWatch& signals = *new SignalWatch;
   const auto words = parse_words(train_usage(), context);
   if (!words) return 0;
   if (const auto code = start_training(context, requested_ranks(*words), *words)) return *code;

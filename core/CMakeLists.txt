@@ -27,6 +27,7 @@ lockstep_library(
           system/nvml.cpp
           system/output.cpp
           system/path_text.cpp
+          system/signals.cpp
           system/slurm_queue.cpp
           system/subprocess.cpp
           system/threads.cpp

@@ -100,7 +100,6 @@ lockstep_library(
           run/resume.cpp
           run/run_context.cpp
           run/run_facts.cpp
-          run/signals.cpp
           run/state_kinds.cpp
           run/step_engine.cpp
           run/observers/step_observers.cpp

@@ -150,7 +150,7 @@ scaling::StudyJobs with_code(scaling::StudyJobs study) {
 
 /// Submits the jobs of the study, or measures it here.
 int carry_out(const ScaleRequest& request, scaling::Rounds rounds, const scaling::ForecastRequest& forecast,
-              const trainer::SignalWatch& signals, Study& study) {
+              const SignalWatch& signals, Study& study) {
   const std::optional<double> min_efficiency = min_efficiency_of(request.words);
   if (request.as_jobs && rounds.minutes > 0) {
     if (const std::optional<int> code = submit_study(with_code(request.jobs), rounds, signals, study))
@@ -165,7 +165,7 @@ int carry_out(const ScaleRequest& request, scaling::Rounds rounds, const scaling
   return run_study(rounds, forecast, signals, study);
 }
 
-int scale_script(const ScaleRequest& request, const trainer::SignalWatch& signals) {
+int scale_script(const ScaleRequest& request, const SignalWatch& signals) {
   Study study = plan_script_study(request);
   describe_launcher(request, study);
   scaling::Rounds rounds = rounds_of(request.words, study.recipe);
@@ -183,7 +183,7 @@ int run_scale(Context& context) {
   reject_outer_launcher("`lockstep scale`",
                         "omit srun or mpirun, and pass the rank counts with -n, as in -n 1,2,4");
   if (!context.works_alone()) return 0;
-  static const trainer::SignalWatch& signals = *new trainer::SignalWatch;
+  static const SignalWatch& signals = *new SignalWatch;
   const std::optional<ScaleRequest> request = read_scale_request(context);
   if (!request) return 0;
   refuse_foreign_options(*request);

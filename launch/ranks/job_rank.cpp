@@ -10,9 +10,11 @@
 #include <map>
 #include <thread>
 
+#include "core/system/exit_codes.h"
 #include "core/system/host_name.h"
 #include "core/system/input_file.h"
 #include "core/system/launcher.h"
+#include "core/system/signals.h"
 #include "launch/ranks/messages.h"
 #include "launch/ranks/signal_queue.h"
 #include "launch/relaunch/launch_watch.h"
@@ -20,8 +22,6 @@
 #include "trainer/files/run_file_names.h"
 #include "trainer/files/stop_file.h"
 #include "trainer/report/run_files.h"
-#include "trainer/run/exit_codes.h"
-#include "trainer/run/signals.h"
 #include "trainer/usage/memory_text.h"
 #include "trainer/usage/process_family.h"
 
@@ -85,7 +85,7 @@ void JobRank::record_signal(int number) const {
 int JobRank::finish(int code) const {
   if (code == 0) return 0;
   create_file_once(exit_file_, std::to_string(code) + "\n");
-  if (code == trainer::kStoppedExitCode) return 0;  // Open MPI would hang after this code
+  if (code == kStoppedExitCode) return 0;  // Open MPI would hang after this code
   std::ifstream groups("/proc/self/cgroup");
   if (exceeded_memory_limit(groups, "/sys/fs/cgroup"))
     write_fully(STDERR_FILENO, "lockstep: the job exceeded its memory limit on " + this_host() +

@@ -5,8 +5,8 @@
 #include <csignal>
 #include <cstring>
 
-#include "trainer/run/exit_codes.h"
-#include "trainer/run/signals.h"
+#include "core/system/exit_codes.h"
+#include "core/system/signals.h"
 
 namespace lockstep::launch {
 
@@ -20,13 +20,13 @@ std::string JobStatus::add(const RankReport& report) {
   if (all_ended() && (patience_s_ || report.kind == Kind::killed)) patience_s_ = 0;  // no survivor is left
   const bool killed = report.kind == Kind::killed;
   const int code = killed ? 128 + report.value : report.value;
-  const bool is_first = exit_code_ == 0 || exit_code_ == trainer::kStoppedExitCode;
+  const bool is_first = exit_code_ == 0 || exit_code_ == kStoppedExitCode;
   if (code == 0) return "";
   if (is_first) {
     exit_code_ = code;
     fatal_signal_ = killed ? report.value : 0;
   }
-  if (report.kind == Kind::exited && code == trainer::kStoppedExitCode) return "";
+  if (report.kind == Kind::exited && code == kStoppedExitCode) return "";
   if (!killed || expected_.contains(report.value) || report.value == SIGPIPE) {
     patience_s_ = 0;
     return "";

@@ -9,11 +9,11 @@
 #include <utility>
 
 #include "core/error.h"
+#include "core/system/exit_codes.h"
 #include "launch/ranks/signal_queue.h"
 #include "launch/ranks/supervisor.h"
 #include "launch/relaunch/job_files.h"
 #include "launch/relaunch/job_machine.h"
-#include "trainer/run/exit_codes.h"
 #include "trainer/usage/memory_text.h"
 #include "trainer/usage/usage_summary.h"
 
@@ -107,7 +107,7 @@ class TrainingLaunches {
   /// Prints the job's resource usage after a failure, and returns `code`. Ranks that finish or stop normally
   /// print the usage themselves.
   [[nodiscard]] int end(int code) const {
-    if (code != 0 && code != trainer::kStoppedExitCode && !run_.empty())
+    if (code != 0 && code != kStoppedExitCode && !run_.empty())
       for (const std::string& line : trainer::failed_job_usage(run_, "")) print_restart_line(line);
     return code;
   }

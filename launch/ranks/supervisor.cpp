@@ -16,12 +16,12 @@
 
 #include "core/error.h"
 #include "core/system/command_output.h"
+#include "core/system/exit_codes.h"
+#include "core/system/signals.h"
 #include "launch/ranks/job_status.h"
 #include "launch/ranks/launcher_process.h"
 #include "launch/ranks/messages.h"
 #include "launch/ranks/signal_queue.h"
-#include "trainer/run/exit_codes.h"
-#include "trainer/run/signals.h"
 
 namespace lockstep::launch {
 
@@ -214,7 +214,7 @@ class Supervisor {
     const int fatal = ended_by_ != 0 ? ended_by_ : status_.fatal_signal();
     if (ended_by_ != 0 && handles_stops_ && status_.none_started() && fatal != SIGQUIT) {
       write_fully(STDERR_FILENO, "lockstep: stopped before the ranks had started\n");
-      return trainer::kStoppedExitCode;
+      return kStoppedExitCode;
     }
     if (fatal == SIGINT) raise_by_default(SIGINT);  // so that a shell script ends too
     if (ended_by_ != 0) return 128 + ended_by_;
@@ -260,7 +260,7 @@ LaunchEnd supervise(const LaunchCommand& launch, const std::vector<std::string>&
     if (::fcntl(stream, F_GETFD) < 0) ::open("/dev/null", O_RDWR);  // takes the lowest free descriptor
   std::random_device random;
   const std::string socket = launch.is_srun ? "" : fmt::format("lockstep-{:08x}{:08x}", random(), random());
-  trainer::hand_over_signals();
+  hand_over_signals();
   Environment of_ranks = launch.of_ranks;
   const std::chrono::duration<double> now = std::chrono::system_clock::now().time_since_epoch();
   // A script logs how long its start has taken since this time.

@@ -14,16 +14,16 @@
 #include <thread>
 
 #include "core/error.h"
+#include "core/system/exit_codes.h"
 #include "core/system/host_name.h"
 #include "core/system/launcher.h"
+#include "core/system/signals.h"
 #include "core/system/subprocess.h"
 #include "core/system/wrapped_rank.h"
 #include "launch/ranks/gpu_binding.h"
 #include "launch/ranks/job_rank.h"
 #include "launch/ranks/job_status.h"
 #include "launch/ranks/signal_queue.h"
-#include "trainer/run/exit_codes.h"
-#include "trainer/run/signals.h"
 
 namespace lockstep::launch {
 
@@ -96,8 +96,7 @@ class RankWrapper {
     if (killed || aborted_) ::kill(-child_, SIGKILL);  // its data loader workers
     using Kind = RankReport::Kind;
     report(killed ? Kind::killed : aborted_ ? Kind::aborted : Kind::exited, value);
-    const bool stopped =
-        !killed && !aborted_ && value == trainer::kStoppedExitCode;  // no failure for a launcher
+    const bool stopped = !killed && !aborted_ && value == kStoppedExitCode;  // no failure for a launcher
     if (killed && is_under_slurm_pmix())  // the supervisor ends the step; see comm/failure/pmix_keeper.h
       std::this_thread::sleep_for(std::chrono::duration<double>(JobStatus::kSurvivors_s));
     if (!attachment_) return killed ? 128 + value : stopped ? 0 : value;

@@ -3,7 +3,7 @@
 #include <utility>
 
 #include "core/error.h"
-#include "trainer/run/exit_codes.h"
+#include "core/system/exit_codes.h"
 
 namespace lockstep::launch {
 namespace {
@@ -159,7 +159,7 @@ Action JobMachine::relaunch() {
 Action JobMachine::requeue() {
   if (policy_.max_restarts) return exit_with(result_.code);
   if (const auto code = logs_reason_to_give_up()) return exit_with(*code);
-  return {.kind = Kind::requeue, .nodes = without(retired_, flaky_), .code = trainer::kStoppedExitCode};
+  return {.kind = Kind::requeue, .nodes = without(retired_, flaky_), .code = kStoppedExitCode};
 }
 
 // ---- The search for further nodes.
@@ -225,7 +225,7 @@ JobMachine::Retry JobMachine::retry_rule() {
     return permanent ? Retry::never : Retry::always;
   }
   if (code == code_of(Fault::config)) return after_error;  // an exception in the script
-  if (!reported || code >= kFirstSignalCode || code == trainer::kStoppedExitCode) return Retry::always;
+  if (!reported || code >= kFirstSignalCode || code == kStoppedExitCode) return Retry::always;
   if (code == code_of(Fault::checkpoint)) return Retry::never;  // the ranks could not choose a checkpoint
   return is_code_among(code, {Fault::communication, Fault::busy, Fault::unfit}) ? Retry::always : after_error;
 }
@@ -234,7 +234,7 @@ JobMachine::Retry JobMachine::retry_rule() {
 /// requested, if another job uses the run directory, or if the ranks have stopped by themselves. A stop near
 /// the memory limit does not count, because new processes release the memory.
 bool JobMachine::is_stopping() const {
-  return event_.stop_requested || (result_.code == trainer::kStoppedExitCode && !result_.needs_memory) ||
+  return event_.stop_requested || (result_.code == kStoppedExitCode && !result_.needs_memory) ||
          result_.code == code_of(Fault::busy);
 }
 
@@ -247,13 +247,13 @@ std::optional<int> JobMachine::logs_reason_to_give_up() {
   // may still succeed, unless it ran out of memory.
   if (!event_.run.repeated.empty() && (!policy_.max_restarts || result_.needs_memory)) {
     log_.push_back((policy_.max_restarts ? "not restarting: " : "not requeuing: ") + event_.run.repeated);
-    return trainer::kGaveUpExitCode;
+    return kGaveUpExitCode;
   }
   if (policy_.max_restarts || count_.launches < kMaxLaunchesWithoutProgress || has_progress())
     return std::nullopt;
   static_assert(kMaxLaunchesWithoutProgress == 3);
   log_.push_back("no new checkpoint after three launches: not requeuing; " + policy_.no_progress_hint);
-  return trainer::kGaveUpExitCode;
+  return kGaveUpExitCode;
 }
 
 void JobMachine::count_launch() {

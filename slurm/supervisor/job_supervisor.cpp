@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "core/error.h"
+#include "core/system/exit_codes.h"
 #include "launch/relaunch/job_files.h"
 #include "launch/relaunch/job_machine.h"
 #include "launch/relaunch/launch_watch.h"
@@ -11,7 +12,6 @@
 #include "slurm/bad_nodes.h"
 #include "slurm/supervisor/job_order.h"
 #include "slurm/supervisor/node_prober.h"
-#include "trainer/run/exit_codes.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -257,7 +257,7 @@ void supervise_job(const std::vector<std::string>& arguments, BatchShell& shell,
     const JobOrder order = parse_job_order(arguments);
     const int code = JobSupervisor(order, shell, wrap).run();
     // Ranks that finish or stop normally print the usage themselves.
-    if (code != 0 && code != trainer::kStoppedExitCode)
+    if (code != 0 && code != kStoppedExitCode)
       for (const std::string& line : describe_usage(order.run, order.id)) shell.log(line);
     shell.exit(code);
   } catch (const Error& error) {

@@ -1,6 +1,6 @@
 // Being asked to stop, once or several times, by whom ever: only a second Ctrl-C typed later ends the
 // process.
-#include "trainer/run/signals.h"
+#include "core/system/signals.h"
 
 #include <gtest/gtest.h>
 

@@ -17,6 +17,7 @@
 #include <set>
 
 #include "core/excerpt.h"
+#include "core/system/exit_codes.h"
 #include "core/system/input_file.h"
 #include "core/system/launcher.h"
 #include "core/system/subprocess.h"
@@ -25,7 +26,6 @@
 #include "tools/check/trial.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/files/run_file_names.h"
-#include "trainer/run/exit_codes.h"
 
 namespace lockstep::check {
 namespace {
@@ -94,8 +94,7 @@ Difference difference_of(const NamedValues& actual, const NamedValues& expected)
 /// Runs the items of one check in order, and adds their results to a Report.
 class Verdict {
  public:
-  Verdict(const Request& request, const trainer::SignalWatch& signals)
-      : request_(request), signals_(signals) {}
+  Verdict(const Request& request, const SignalWatch& signals) : request_(request), signals_(signals) {}
 
   int print() {
     if (!request_.redirect_library.empty()) prepare_redirection();
@@ -116,7 +115,7 @@ class Verdict {
       line("skipped", "", "evaluation, export and resume need a trained model");
     }
     print_job_commands();
-    return interrupted() ? trainer::kStoppedExitCode : report_.conclude();
+    return interrupted() ? kStoppedExitCode : report_.conclude();
   }
 
  private:
@@ -367,14 +366,14 @@ class Verdict {
         "train", directory + "/config.yaml", "-n", std::to_string(ranks), "--run-dir", directory + "/run"};
     ::setenv(kRecorderVariable, run.recorder.c_str(), 1);
     RunOutcome outcome = launch(command);
-    if (outcome.exit_code == trainer::kStoppedExitCode)
+    if (outcome.exit_code == kStoppedExitCode)
       outcome = launch({"train", "--resume", "-n", std::to_string(ranks), "--run-dir", directory + "/run"});
     ::unsetenv(kRecorderVariable);
-    return outcome.exit_code == trainer::kStoppedExitCode ? RunOutcome{} : outcome;
+    return outcome.exit_code == kStoppedExitCode ? RunOutcome{} : outcome;
   }
 
   const Request& request_;
-  const trainer::SignalWatch& signals_;
+  const SignalWatch& signals_;
   std::chrono::steady_clock::time_point began_ = std::chrono::steady_clock::now();
   CheckDirectory directory_;
   std::string run_ = directory_.path() + "/run";
@@ -384,7 +383,7 @@ class Verdict {
 
 }  // namespace
 
-int print_verdict(const Request& request, const trainer::SignalWatch& signals) {
+int print_verdict(const Request& request, const SignalWatch& signals) {
   return Verdict(request, signals).print();
 }
 

@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "core/config/options.h"
-#include "trainer/run/signals.h"
+#include "core/system/signals.h"
 
 namespace lockstep::check {
 
@@ -24,6 +24,6 @@ struct Request {
 
 /// Runs the check and prints its report. Returns the exit code of Report::conclude(). A stop signal ends the
 /// current process of the check; the result is then kStoppedExitCode.
-[[nodiscard]] int print_verdict(const Request& request, const trainer::SignalWatch& signals);
+[[nodiscard]] int print_verdict(const Request& request, const SignalWatch& signals);
 
 }  // namespace lockstep::check

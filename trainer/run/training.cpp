@@ -18,16 +18,16 @@
 #include <utility>
 
 #include "comm/traffic_log.h"
+#include "core/system/exit_codes.h"
 #include "core/system/host_clock.h"
 #include "core/system/log.h"
+#include "core/system/signals.h"
 #include "trainer/run/async_steps.h"
 #include "trainer/run/diagnose.h"
 #include "trainer/run/early_stopping.h"
-#include "trainer/run/exit_codes.h"
 #include "trainer/run/no_sync_steps.h"
 #include "trainer/run/refit_statistics.h"
 #include "trainer/run/rescue.h"
-#include "trainer/run/signals.h"
 #include "trainer/setup/evaluation_settings.h"
 #include "trainer/step/clock.h"
 

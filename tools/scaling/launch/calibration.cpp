@@ -24,7 +24,7 @@ constexpr double kRepeatWithin_s = 20;
 
 class CalibrationLaunches {
  public:
-  CalibrationLaunches(const Rounds& rounds, const trainer::SignalWatch& signals, const Study& study)
+  CalibrationLaunches(const Rounds& rounds, const SignalWatch& signals, const Study& study)
       : rounds_(rounds),
         signals_(signals),
         study_(study),
@@ -132,7 +132,7 @@ class CalibrationLaunches {
   }
 
   const Rounds& rounds_;
-  const trainer::SignalWatch& signals_;
+  const SignalWatch& signals_;
   const Study& study_;
   std::string scratch_;
   forecast::Calibration calibration_;
@@ -141,7 +141,7 @@ class CalibrationLaunches {
 
 }  // namespace
 
-bool calibrate(const Rounds& rounds, const trainer::SignalWatch& signals, const Study& study, int max_ranks) {
+bool calibrate(const Rounds& rounds, const SignalWatch& signals, const Study& study, int max_ranks) {
   if (rounds.minutes <= 0 || study.curves.empty()) return true;
   CalibrationLaunches launches(rounds, signals, study);
   launches.measure_network(max_ranks);

@@ -9,6 +9,7 @@
 #include <utility>
 
 #include "comm/worlds.h"
+#include "core/system/exit_codes.h"
 #include "core/system/host_clock.h"
 #include "tools/scaling/choice.h"
 #include "tools/scaling/launch/jobs.h"
@@ -20,7 +21,6 @@
 #include "trainer/builtin/generated_data.h"
 #include "trainer/files/run_file_names.h"
 #include "trainer/metric/target.h"
-#include "trainer/run/exit_codes.h"
 
 namespace lockstep::scaling {
 
@@ -132,7 +132,7 @@ void merge_stored_study(const std::string& folder, bool queued, Study& study) {
   for (const std::string& note : before->notes) study.add_note(note);
 }
 
-int run_study(const Rounds& rounds, const ForecastRequest& forecast, const trainer::SignalWatch& signals,
+int run_study(const Rounds& rounds, const ForecastRequest& forecast, const SignalWatch& signals,
               Study& study) {
   const std::string made =
       study.script ? "" : trainer::generate_missing_data(*rounds.config, *comm::make_self_world());
@@ -168,7 +168,7 @@ int run_study(const Rounds& rounds, const ForecastRequest& forecast, const train
   if (measured || study.separate_jobs) publish_report(study, rounds.folder);
   if (!running) {
     std::printf("stopped by %s: run the same command again to resume\n", signals.name().c_str());
-    return trainer::kStoppedExitCode;
+    return kStoppedExitCode;
   }
   if (!failures.empty()) throw Error(failures.front());
   if (rounds.only_ranks > 0) mark_job_complete(rounds);

@@ -25,7 +25,7 @@ void merge_stored_study(const std::string& folder, bool queued, Study& study);
 
 /// Takes the missing measurements and returns the exit code. The report is written even after a failure or a
 /// stop request, and also before calibration and trainings, during which a job may be killed.
-[[nodiscard]] int run_study(const Rounds& rounds, const ForecastRequest& forecast,
-                            const trainer::SignalWatch& signals, Study& study);
+[[nodiscard]] int run_study(const Rounds& rounds, const ForecastRequest& forecast, const SignalWatch& signals,
+                            Study& study);
 
 }  // namespace lockstep::scaling

@@ -12,6 +12,7 @@
 #include <regex>
 #include <thread>
 
+#include "core/system/exit_codes.h"
 #include "core/system/output.h"
 #include "core/system/slurm_queue.h"
 #include "launch/shell_text.h"
@@ -25,7 +26,6 @@
 #include "tools/scaling/script_study.h"
 #include "tools/scaling/study_report.h"
 #include "tools/scaling/tables.h"
-#include "trainer/run/exit_codes.h"
 
 namespace lockstep::scaling {
 
@@ -222,13 +222,13 @@ int submit_one(StudyJob& each, const std::string& folder, bool parsable) {
   return 0;
 }
 
-int wait_for_jobs(const std::vector<StudyJob>& jobs, const std::string& folder,
-                  const trainer::SignalWatch& signals, std::FILE* out) {
+int wait_for_jobs(const std::vector<StudyJob>& jobs, const std::string& folder, const SignalWatch& signals,
+                  std::FILE* out) {
   constexpr int kLongestPause_s = 10;  // like sbatch --wait, to spare the controller
   std::string unfinished;
   for (const StudyJob& each : jobs) {
     for (int polls = 0; !each.queued.id.empty() && is_queued(each.queued).value_or(true); ++polls) {
-      if (!signals.name().empty()) return trainer::kStoppedExitCode;  // the jobs continue
+      if (!signals.name().empty()) return kStoppedExitCode;  // the jobs continue
       std::this_thread::sleep_for(std::chrono::seconds(std::min(kLongestPause_s, 1 + polls / 10)));
     }
     if (std::ifstream(job_record(folder, each.ranks))) unfinished += " " + each.queued.id;
@@ -240,7 +240,7 @@ int wait_for_jobs(const std::vector<StudyJob>& jobs, const std::string& folder,
   std::fprintf(out,
                "unfinished jobs:%s; see their logs in %s/jobs, and run the same command again to resume\n",
                unfinished.c_str(), folder.c_str());
-  return trainer::kStoppedExitCode;
+  return kStoppedExitCode;
 }
 
 void write_job_scripts(const std::vector<StudyJob>& jobs, const std::string& directory) {
@@ -254,8 +254,8 @@ void write_job_scripts(const std::vector<StudyJob>& jobs, const std::string& dir
 
 }  // namespace
 
-std::optional<int> submit_study(const StudyJobs& request, const Rounds& rounds,
-                                const trainer::SignalWatch& signals, const Study& planned) {
+std::optional<int> submit_study(const StudyJobs& request, const Rounds& rounds, const SignalWatch& signals,
+                                const Study& planned) {
   const std::string& folder = rounds.folder;
   const auto asks = [&](const char* option) {
     return slurm::sbatch_value(request.sbatch, option).has_value();

@@ -28,7 +28,7 @@ struct StudyJobs {
 /// Prints the jobs that `planned` still needs and their cost, and submits them if --submit was given. Returns
 /// the exit code, or nothing if the study is complete and only its report is to be rewritten.
 [[nodiscard]] std::optional<int> submit_study(const StudyJobs& request, const Rounds& rounds,
-                                              const trainer::SignalWatch& signals, const Study& planned);
+                                              const SignalWatch& signals, const Study& planned);
 
 /// Called by a job that has measured everything for `rounds.only_ranks`.
 void mark_job_complete(const Rounds& rounds);

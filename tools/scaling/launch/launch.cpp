@@ -39,7 +39,7 @@ if daemon=$(PATH=$bin:$PATH; command -v prted); then export PRTE_MCA_prte_launch
 exec $shield "$@")sh";
 
 /// Returns whether the launch is settled before it has ended or is interrupted.
-bool await_settlement(Subprocess& child, const RankLauncher& launcher, const trainer::SignalWatch& signals) {
+bool await_settlement(Subprocess& child, const RankLauncher& launcher, const SignalWatch& signals) {
   // The question reads the whole log, so it is asked less often as the launch gets older.
   constexpr int kQuestionsPerAge = 30;
   const Clock::time_point began = Clock::now();
@@ -55,7 +55,7 @@ bool await_settlement(Subprocess& child, const RankLauncher& launcher, const tra
 /// Returns the exit code. Launchers pass SIGUSR1, Slurm's warning of the time limit, to the ranks, which then
 /// have until that limit to save; a launcher may miss it while it starts. On SIGTERM they kill the ranks, so
 /// a launch that `checkpoints` gets SIGUSR1 for every stop request.
-int await(Subprocess& child, const trainer::SignalWatch& signals, bool checkpoints, bool settled) {
+int await(Subprocess& child, const SignalWatch& signals, bool checkpoints, bool settled) {
   constexpr std::chrono::seconds kWarnEvery{10};
   Clock::time_point first{}, sent{};
   while (!child.wait_for(0.05)) {
@@ -132,7 +132,7 @@ std::vector<std::string> command_line(const RankLauncher& launcher, int ranks,
 }  // namespace
 
 void run_launch(const RankLauncher& launcher, int ranks, const std::vector<std::string>& arguments,
-                const std::string& directory, const trainer::SignalWatch& signals) {
+                const std::string& directory, const SignalWatch& signals) {
   const std::string log = directory + "/launch.log", error_file = directory + "/error.json";
   const std::string earlier_launch = trainer::read_outcome(directory).launch;
   ::unlink(error_file.c_str());

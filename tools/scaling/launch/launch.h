@@ -6,8 +6,8 @@
 #include <string>
 #include <vector>
 
+#include "core/system/signals.h"
 #include "launch/launcher.h"
-#include "trainer/run/signals.h"
 
 namespace lockstep::scaling {
 
@@ -31,6 +31,6 @@ struct RankLauncher {
 /// forwarded. Throws the error that the ranks recorded if they fail, and Fault::config if the launcher cannot
 /// be executed.
 void run_launch(const RankLauncher& launcher, int ranks, const std::vector<std::string>& arguments,
-                const std::string& directory, const trainer::SignalWatch& signals);
+                const std::string& directory, const SignalWatch& signals);
 
 }  // namespace lockstep::scaling

@@ -100,7 +100,7 @@ void remove_launch_folder(const fs::path& folder) {
   fs::remove(folder.parent_path(), in_use);
 }
 
-Launch timed_launch(const Rounds& rounds, const trainer::SignalWatch& signals, Point& point, Study& study) {
+Launch timed_launch(const Rounds& rounds, const SignalWatch& signals, Point& point, Study& study) {
   const fs::path folder = fresh_launch_folder(rounds, point);
   std::vector<std::string> arguments;
   if (study.script) {
@@ -129,7 +129,7 @@ Launch timed_launch(const Rounds& rounds, const trainer::SignalWatch& signals, P
 
 /// Asks `lockstep train --dry-run`, once per model. It runs where the ranks run, because this process may
 /// lack their container or GPU. The count stays unknown if it fails.
-void add_flops(const Rounds& rounds, const trainer::SignalWatch& signals, Point& point, const Study& study) {
+void add_flops(const Rounds& rounds, const SignalWatch& signals, Point& point, const Study& study) {
   for (const Point& other : study.points)
     if (other.flops_per_sample > 0 && compute_settings(other.settings) == compute_settings(point.settings))
       point.flops_per_sample = other.flops_per_sample;
@@ -271,8 +271,7 @@ int missing_launches(const Rounds& rounds, const Study& study) {
   return missing;
 }
 
-bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, Study& study,
-             std::vector<Error>& failures) {
+bool measure(const Rounds& rounds, const SignalWatch& signals, Study& study, std::vector<Error>& failures) {
   reject_idle_sweep(rounds, study);
   if (report_only(rounds, study)) return true;
   Budget budget(rounds, study.points.size());

@@ -30,14 +30,14 @@ struct Rounds {
 /// Runs the launches missing from `study`, saving scaling.json and printing a line after each. A point that
 /// fails is marked and skipped, and its error is appended to `failures`. Returns false if interrupted. Throws
 /// Fault::config if launches are disabled and there are no earlier results.
-[[nodiscard]] bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, Study& study,
+[[nodiscard]] bool measure(const Rounds& rounds, const SignalWatch& signals, Study& study,
                            std::vector<Error>& failures);
 /// The most launches that measure() would still run.
 [[nodiscard]] int missing_launches(const Rounds& rounds, const Study& study);
 
 /// Takes the measurements that calibration.json in the study's folder lacks, on at most `max_ranks` ranks,
 /// and saves it after each one. Launches nothing if `rounds.minutes` is 0. Returns false if interrupted.
-[[nodiscard]] bool calibrate(const Rounds& rounds, const trainer::SignalWatch& signals, const Study& study,
+[[nodiscard]] bool calibrate(const Rounds& rounds, const SignalWatch& signals, const Study& study,
                              int max_ranks);
 
 /// In the directory of a script's launch: what {run_dir} stands for.
@@ -53,7 +53,7 @@ void print_choice_plan(const Rounds& rounds, const Study& study);
 /// Prints the cost, then runs the missing trainings of the measured points. An interrupted one resumes from
 /// its checkpoint, but that of a script starts again. Divergence is a result, other errors are appended to
 /// `failures`. Returns false if interrupted.
-[[nodiscard]] bool train_to_target(const Rounds& rounds, const trainer::SignalWatch& signals, Study& study,
+[[nodiscard]] bool train_to_target(const Rounds& rounds, const SignalWatch& signals, Study& study,
                                    std::vector<Error>& failures);
 
 /// "ranks=2,batch=64,compress.name=int8".

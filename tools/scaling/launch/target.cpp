@@ -88,7 +88,7 @@ class Training {
         directory_(fs::path(rounds.folder) / kTrainingsDirectory / with_seed(point_directory(point))) {}
 
   /// Returns nothing if it is interrupted.
-  std::optional<TargetRun> run(const trainer::SignalWatch& signals) {
+  std::optional<TargetRun> run(const SignalWatch& signals) {
     // A script cannot be resumed without the options for its checkpoints.
     if (study_.script) fs::remove_all(directory_);
     fs::create_directories(study_.script ? directory_ / kScriptOutputDirectory : directory_);
@@ -217,7 +217,7 @@ void print_choice_plan(const Rounds& rounds, const Study& study) {
   std::fflush(stdout);
 }
 
-bool train_to_target(const Rounds& rounds, const trainer::SignalWatch& signals, Study& study,
+bool train_to_target(const Rounds& rounds, const SignalWatch& signals, Study& study,
                      std::vector<Error>& failures) {
   if (rounds.minutes <= 0) return true;
   // A choice leaves out points that have failed, so those of an earlier invocation get another try here.

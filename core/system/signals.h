@@ -5,7 +5,7 @@
 
 #include <string>
 
-namespace lockstep::trainer {
+namespace lockstep {
 
 /// Installs handlers of SIGTERM, SIGINT, SIGHUP (unless it is ignored, as under nohup), SIGUSR1 and SIGUSR2
 /// while it lives; one at a time.
@@ -25,4 +25,4 @@ class SignalWatch {
 /// receives them, including one that has already arrived.
 void hand_over_signals();
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep

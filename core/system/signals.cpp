@@ -1,4 +1,4 @@
-#include "trainer/run/signals.h"
+#include "core/system/signals.h"
 
 #include <atomic>
 #include <csignal>
@@ -7,7 +7,7 @@
 #include <ctime>
 #include <iterator>
 
-namespace lockstep::trainer {
+namespace lockstep {
 
 namespace {
 
@@ -89,4 +89,4 @@ void hand_over_signals() {
   if (received_signal != 0) std::raise(received_signal);
 }
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep

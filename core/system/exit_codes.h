@@ -3,11 +3,11 @@
 
 #include "include/lockstep/status.h"
 
-namespace lockstep::trainer {
+namespace lockstep {
 
 /// The run stopped early and can be resumed (EX_TEMPFAIL of sysexits.h).
 inline constexpr int kStoppedExitCode = LOCKSTEP_STOPPED;
 /// The supervisor does not relaunch the ranks, because the run makes no progress.
 inline constexpr int kGaveUpExitCode = 78;
 
-}  // namespace lockstep::trainer
+}  // namespace lockstep
