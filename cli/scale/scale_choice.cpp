@@ -4,6 +4,7 @@
 
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
+#include "tools/scaling/choice.h"
 #include "tools/scaling/run_times.h"
 #include "tools/scaling/script_study.h"
 #include "trainer/metric/criterion.h"
@@ -22,21 +23,6 @@ int rule_groups(const ScaleRequest& request, const Config& config, int ranks) {
   if (!simulation.link.empty()) nodes = ranks / std::max(1, simulation.ranks_per_node);
   if (nodes > 1 && ranks % nodes == 0) return nodes;
   return ranks % 2 == 0 ? 2 : ranks;
-}
-
-std::vector<SettingList> ladder(int ranks, int groups, bool of_script) {
-  const std::string of_groups = "sync.hybrid.groups=" + std::to_string(groups);
-  // Without staleness, the defaults of `hybrid` are local SGD between its groups.
-  SettingList averaging{"sync.name=hybrid", of_groups, "sync.hybrid.staleness=0"};
-  // Averaging the optimizer's state would add half as many bytes again.
-  if (groups == ranks) averaging = {"sync.name=local_sgd", "sync.local_sgd.momentum=keep"};
-  averaging.insert(averaging.end(), {"sync.period=4", "compress.name=int4"});
-  SettingList sites{"preset=across_sites"};
-  if (groups != 2) sites.push_back(of_groups);
-  std::vector<SettingList> all{
-      {"compress.name=int8"}, {"compress.name=int4"}, {"compress.name=powersgd"}, averaging, sites};
-  if (!of_script) all.push_back({"sync.name=delayed", "compress.name=int4"});
-  return all;
 }
 
 /// Returns the settings that undo the user's own rule and compression rules.
@@ -63,7 +49,8 @@ void plan_choice(const ScaleRequest& request, const Config& config, scaling::Wan
   std::vector<SettingList> all{{"compress.name=none"}};
   const int ranks = wanted.ranks.front();
   if (wanted.settings.empty())
-    wanted.settings = ladder(ranks, rule_groups(request, own, ranks), !request.script.empty());
+    wanted.settings =
+        scaling::choice_ladder(ranks, rule_groups(request, own, ranks), !request.script.empty());
   // The baseline has the first value of each of the script's arguments.
   SettingList arguments = wanted.settings.front();
   std::erase_if(arguments,

@@ -96,6 +96,22 @@ std::size_t likely_count(const Study& study, const Candidate& candidate, int see
 
 }  // namespace
 
+std::vector<std::vector<std::string>> choice_ladder(int ranks, int groups, bool of_script) {
+  using SettingList = std::vector<std::string>;
+  const std::string of_groups = "sync.hybrid.groups=" + std::to_string(groups);
+  // Without staleness, the defaults of `hybrid` are local SGD between its groups.
+  SettingList averaging{"sync.name=hybrid", of_groups, "sync.hybrid.staleness=0"};
+  // Averaging the optimizer's state would add half as many bytes again.
+  if (groups == ranks) averaging = {"sync.name=local_sgd", "sync.local_sgd.momentum=keep"};
+  averaging.insert(averaging.end(), {"sync.period=4", "compress.name=int4"});
+  SettingList sites{"preset=across_sites"};
+  if (groups != 2) sites.push_back(of_groups);
+  std::vector<SettingList> all{
+      {"compress.name=int8"}, {"compress.name=int4"}, {"compress.name=powersgd"}, averaging, sites};
+  if (!of_script) all.push_back({"sync.name=delayed", "compress.name=int4"});
+  return all;
+}
+
 const Point& baseline_of(const Study& study) { return study.points[study.curves.front().points.front()]; }
 
 double tolerance_of(const Study& study) {

@@ -39,6 +39,8 @@ struct Candidate {
 /// What makes the trainings of one setting differ.
 enum class Noise { seeds, arithmetic, nothing };
 
+/// Returns the settings of the default candidates. A rule divides the ranks into `groups`.
+[[nodiscard]] std::vector<std::vector<std::string>> choice_ladder(int ranks, int groups, bool of_script);
 [[nodiscard]] const Point& baseline_of(const Study& study);
 [[nodiscard]] double tolerance_of(const Study& study);
 [[nodiscard]] Noise noise_of(const Study& study);
