@@ -123,8 +123,6 @@ lockstep_library(
       transport/shared_counter.cpp
       transport/shared_exchange.cpp
       transport/shared_sum.cpp
-      transport/thread_world.cpp
-      transport/threads.cpp
   LINKS lockstep::core
   PRIVATE_LINKS MPI::MPI_CXX nlohmann_json::nlohmann_json ${CMAKE_DL_LIBS})
 # GPU buffers over NCCL and over mapped memory, and compressed there.

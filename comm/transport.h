@@ -1,5 +1,5 @@
 // Moves bytes between ranks, in stream order. Algorithms are written once over this interface; MPI
-// point-to-point, ranks as threads of one process, and a lone rank implement it.
+// point-to-point, a lone rank and, in tests, ranks as threads of one process implement it.
 #pragma once
 
 #include <cstdint>

@@ -1,7 +1,6 @@
 // The ways to get a World.
 #pragma once
 
-#include <functional>
 #include <memory>
 #include <string>
 
@@ -15,12 +14,6 @@ inline constexpr const char *kUcxModulesVariable = "UCX_MODULES", *kUcxModulesWi
 
 /// One rank, no peers.
 [[nodiscard]] std::unique_ptr<World> make_self_world();
-
-/// Runs `body` once per rank, each on a thread of this process, and waits for all. The first exception
-/// (lowest rank among the root causes, not a peer's "rank 2 did not answer") is rethrown after all threads
-/// ended. For tests: the same schedules, no launcher. A topology of several nodes makes them believe to be
-/// there.
-void run_ranks_as_threads(const Topology& topology, const std::function<void(World&)>& body);
 
 /// Initialises MPI (MPI_THREAD_MULTIPLE) and finalises it when destroyed; one per process. Throws
 /// Fault::communication when the launcher started more ranks than MPI sees (SLURM_NTASKS against the

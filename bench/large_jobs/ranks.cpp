@@ -19,6 +19,7 @@
 #include "comm/worlds.h"
 #include "core/system/log.h"
 #include "data/hdf5/hdf5_file.h"
+#include "tests/support/thread_world.h"
 #include "tests/support/virtual_clock.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/recipe/recipe.h"

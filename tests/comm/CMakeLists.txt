@@ -5,7 +5,7 @@ lockstep_test(
           waiting_test.cpp
   SOURCES lifeline_test.cpp named_test.cpp recorder_test.cpp report_test.cpp survey_test.cpp
   UNSANITIZED job_end_test.cpp
-  LINKS lockstep::comm)
+  LINKS lockstep::comm lockstep_test_threads)
 add_executable(test_ending_ranks ending_ranks.cpp)
 lockstep_use_profile(test_ending_ranks test ${LOCKSTEP_JOIN_TESTS})
 target_link_libraries(test_ending_ranks PRIVATE lockstep::comm)

@@ -10,6 +10,7 @@
 #include "core/device/memory.h"
 #include "core/error.h"
 #include "tests/comm/sums.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::buckets_test {
 namespace {

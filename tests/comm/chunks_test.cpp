@@ -7,9 +7,9 @@
 #include <cstring>
 
 #include "comm/collectives.h"
-#include "comm/worlds.h"
 #include "core/error.h"
 #include "core/random.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::chunks_test {
 namespace {

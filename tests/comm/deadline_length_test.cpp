@@ -6,9 +6,9 @@
 #include <limits>
 
 #include "comm/transport/host_transport.h"
-#include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/comm/sums.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::deadline_length_test {
 namespace {

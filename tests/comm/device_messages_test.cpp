@@ -10,6 +10,7 @@
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/comm/sums.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::device_messages_test {
 namespace {

@@ -10,6 +10,7 @@
 #include "core/error.h"
 #include "core/hash.h"
 #include "tests/comm/exchange_rank.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::exchange_test {
 namespace {

@@ -7,6 +7,7 @@
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/comm/exchange_rank.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::exchanges_test {
 namespace {

@@ -3,9 +3,9 @@
 
 #include "comm/failure/report.h"
 #include "comm/rank_group.h"
-#include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/comm/group_checks.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::group_test {
 namespace {

@@ -18,6 +18,7 @@
 #include "tests/comm/shared_checks.h"
 #include "tests/support/rank_counts.h"
 #include "tests/support/slow_machine.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::shared_test {
 namespace {

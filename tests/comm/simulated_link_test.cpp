@@ -6,9 +6,9 @@
 
 #include "comm/collectives.h"
 #include "comm/mailbox.h"
-#include "comm/worlds.h"
 #include "core/system/host_clock.h"
 #include "tests/support/slow_machine.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::simulated_link_test {
 namespace {

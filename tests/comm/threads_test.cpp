@@ -13,6 +13,7 @@
 #include "core/error.h"
 #include "tests/comm/conformance.h"
 #include "tests/support/slow_machine.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::threads_test {
 namespace {

@@ -17,6 +17,7 @@
 #include "core/system/host_name.h"
 #include "tests/comm/sums.h"
 #include "tests/support/slow_machine.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::waiting_test {
 namespace {

@@ -8,9 +8,9 @@
 #include <limits>
 #include <mutex>
 
-#include "comm/worlds.h"
 #include "core/random.h"
 #include "data/hdf5/hdf5_file.h"
+#include "tests/support/thread_world.h"
 #include "trainer/builtin/config_schema.h"
 
 namespace lockstep::trainer {

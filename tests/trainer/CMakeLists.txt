@@ -12,7 +12,7 @@ if(NOT LOCKSTEP_SANITIZE) # it replaces operator new and pthread_create, as the 
   set(large_jobs ${PROJECT_SOURCE_DIR}/bench/large_jobs)
   add_executable(bench_large_jobs ${large_jobs}/ranks.cpp ${large_jobs}/meter.cpp)
   lockstep_use_profile(bench_large_jobs test OFF)
-  target_link_libraries(bench_large_jobs PRIVATE lockstep::trainer lockstep_hdf5 MPI::MPI_CXX ${CMAKE_DL_LIBS})
+  target_link_libraries(bench_large_jobs PRIVATE lockstep::trainer lockstep_test_threads lockstep_hdf5 MPI::MPI_CXX ${CMAKE_DL_LIBS})
   find_package(Python3 3.9 COMPONENTS Interpreter QUIET)
   if(Python3_FOUND)
     add_test(NAME trainer.large_jobs COMMAND ${Python3_EXECUTABLE} ${large_jobs}/table.py --check --program $<TARGET_FILE:bench_large_jobs>)

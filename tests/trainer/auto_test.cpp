@@ -6,8 +6,8 @@
 #include <fstream>
 #include <iterator>
 
-#include "comm/worlds.h"
 #include "core/error.h"
+#include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 
 namespace lockstep::trainer::auto_test {

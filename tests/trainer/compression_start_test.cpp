@@ -3,7 +3,7 @@
 
 #include <cmath>
 
-#include "comm/worlds.h"
+#include "tests/support/thread_world.h"
 #include "tests/trainer/compressed_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 

@@ -8,10 +8,10 @@
 
 #include "comm/allreduce/schedule.h"
 #include "comm/collectives.h"
-#include "comm/worlds.h"
 #include "core/error.h"
 #include "core/hash.h"
 #include "data/hdf5/hdf5_file.h"
+#include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/run/diagnose.h"
 

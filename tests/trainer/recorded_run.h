@@ -7,7 +7,7 @@
 #include <string_view>
 #include <vector>
 
-#include "comm/worlds.h"
+#include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 
 namespace lockstep::trainer {

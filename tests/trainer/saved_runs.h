@@ -9,7 +9,7 @@
 #include <string>
 #include <vector>
 
-#include "comm/worlds.h"
+#include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 

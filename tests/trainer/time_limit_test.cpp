@@ -1,5 +1,6 @@
 // A run stops in time for its last checkpoint, and says early when the job is too short for it.
 #include "trainer/run/time_limit.h"
+#include "tests/support/thread_world.h"
 
 #include <gtest/gtest.h>
 

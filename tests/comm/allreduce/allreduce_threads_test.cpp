@@ -5,6 +5,7 @@
 #include "comm/worlds.h"
 #include "tests/comm/sums.h"
 #include "tests/support/rank_counts.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::allreduce_threads_test {
 namespace {

@@ -9,8 +9,8 @@
 #include <set>
 
 #include "comm/autotune/autotune.h"
-#include "comm/worlds.h"
 #include "core/error.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::autotune_cache_test {
 namespace {

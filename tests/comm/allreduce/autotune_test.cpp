@@ -10,9 +10,9 @@
 
 #include "comm/allreduce/peer.h"
 #include "comm/autotune/model.h"
-#include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/comm/sums.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::autotune_test {
 namespace {

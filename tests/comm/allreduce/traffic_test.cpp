@@ -9,8 +9,8 @@
 #include <vector>
 
 #include "comm/collective_plans.h"
-#include "comm/worlds.h"
 #include "tests/comm/sums.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::traffic_test {
 namespace {

@@ -7,8 +7,8 @@
 
 #include "comm/allreduce/runner.h"
 #include "comm/tree_accumulator.h"
-#include "comm/worlds.h"
 #include "core/vector/vector.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::tree_test {
 namespace {

@@ -6,11 +6,11 @@
 #include <set>
 
 #include "comm/compress/rules.h"
-#include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/support/compress/compress_rig.h"
 #include "tests/support/rank_counts.h"
 #include "tests/support/refusal.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::compress::compress_conformance_test {
 namespace {

@@ -6,9 +6,9 @@
 #include "comm/compress/compression.h"
 #include "comm/compress/compressor.h"
 #include "comm/exchange.h"
-#include "comm/worlds.h"
 #include "core/random.h"
 #include "tests/comm/plans.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::compress {
 

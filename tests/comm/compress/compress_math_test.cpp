@@ -11,11 +11,11 @@
 
 #include "comm/compress/codec.h"
 #include "comm/compress/trial.h"
-#include "comm/worlds.h"
 #include "tests/comm/compress/compress_lab.h"
 #include "tests/comm/sums.h"
 #include "tests/core/backwards_padded.h"
 #include "tests/support/compress/compress_rig.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::compress::compress_math_test {
 namespace {

@@ -6,10 +6,10 @@
 #include <cmath>
 
 #include "comm/compress/momentum.h"
-#include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/comm/compress/compress_lab.h"
 #include "tests/support/compress/compress_rig.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::compress::compress_momentum_test {
 namespace {

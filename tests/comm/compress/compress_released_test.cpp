@@ -9,10 +9,10 @@
 #include "comm/compress/compression.h"
 #include "comm/exchange.h"
 #include "comm/named.h"
-#include "comm/worlds.h"
 #include "core/hash.h"
 #include "tests/comm/plans.h"
 #include "tests/core/backwards_padded.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::compress::compress_released_test {
 namespace {

@@ -5,9 +5,9 @@
 
 #include "comm/compress/patterns/coded_plan.h"
 #include "comm/compress/patterns/pattern.h"
-#include "comm/worlds.h"
 #include "tests/comm/plans.h"
 #include "tests/support/compress/compress_rig.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::compress::planned_dense_test {
 namespace {

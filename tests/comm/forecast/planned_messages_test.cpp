@@ -3,9 +3,9 @@
 
 #include "comm/collectives.h"
 #include "comm/forecast/planned_allreduce.h"
-#include "comm/worlds.h"
 #include "tests/comm/plans.h"
 #include "tests/comm/whole_rounds.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::planned_messages_test {
 

@@ -3,4 +3,4 @@ lockstep_test(
   THREADS bench_allreduce_test.cpp bench_averaging_test.cpp bench_format_test.cpp
   SOURCES bench_pattern_test.cpp
   UNSANITIZED bench_families_test.cpp bench_step_test.cpp
-  LINKS lockstep::tools)
+  LINKS lockstep::tools lockstep_test_threads)

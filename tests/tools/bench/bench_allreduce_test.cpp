@@ -7,6 +7,7 @@
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/comm/broken.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::bench_allreduce_test {
 namespace {

@@ -1,5 +1,6 @@
 // `bench allreduce --compress`: what is measured of compressed averages, held to what is known of them.
 #include "tools/bench/bench_averaging.h"
+#include "tests/support/thread_world.h"
 
 #include <gtest/gtest.h>
 

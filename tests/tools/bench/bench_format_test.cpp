@@ -12,6 +12,7 @@
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "core/system/host_name.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::bench_format_test {
 namespace {

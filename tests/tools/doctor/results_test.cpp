@@ -3,9 +3,9 @@
 
 #include <cmath>
 
-#include "comm/worlds.h"
 #include "core/device/memory.h"
 #include "tests/support/refusal.h"
+#include "tests/support/thread_world.h"
 #include "tests/tools/doctor/places.h"
 #include "tools/doctor/allreduce.h"
 #include "tools/doctor/step.h"

@@ -1,12 +1,12 @@
 // The balancer on four ranks with invented step times, and the explicit read order of loaders that it uses.
 #include "trainer/step/load_balancer.h"
+#include "tests/support/thread_world.h"
 
 #include <gtest/gtest.h>
 
 #include <array>
 #include <functional>
 
-#include "comm/worlds.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/external/external_source.h"
 

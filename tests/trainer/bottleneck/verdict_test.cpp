@@ -5,7 +5,7 @@
 #include <cmath>
 #include <functional>
 
-#include "comm/worlds.h"
+#include "tests/support/thread_world.h"
 #include "tests/support/virtual_clock.h"
 #include "trainer/bottleneck/monitor.h"
 

@@ -1,5 +1,6 @@
 // What a resumed run keeps when ranks, data or settings change.
 #include "tests/support/refusal.h"
+#include "tests/support/thread_world.h"
 #include "tests/trainer/saved_runs.h"
 #include "trainer/run/state_kinds.h"
 #include "trainer/setup/parts.h"

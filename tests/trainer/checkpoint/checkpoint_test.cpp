@@ -1,6 +1,7 @@
 // Checkpoints appear whole or not at all: round trips at several rank counts, every kind of damage, the rule
 // of what is kept.
 #include "trainer/checkpoint/checkpoint.h"
+#include "tests/support/thread_world.h"
 
 #include <gtest/gtest.h>
 
@@ -9,7 +10,6 @@
 #include <functional>
 #include <mutex>
 
-#include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/support/tiny_run.h"
 

@@ -7,9 +7,9 @@
 #include <fstream>
 #include <nlohmann/json.hpp>
 
-#include "comm/worlds.h"
 #include "core/random.h"
 #include "tests/support/refusal.h"
+#include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/checkpoint/manifest.h"

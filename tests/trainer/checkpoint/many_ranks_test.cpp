@@ -9,10 +9,10 @@
 #include <set>
 #include <thread>
 
-#include "comm/worlds.h"
 #include "core/system/host_name.h"
 #include "tests/support/compress/compress_rig.h"
 #include "tests/support/scratch_directory.h"
+#include "tests/support/thread_world.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/checkpoint/partial_files.h"
 #include "trainer/checkpoint/reshard.h"

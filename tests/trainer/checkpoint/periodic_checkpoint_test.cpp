@@ -5,7 +5,7 @@
 #include <algorithm>
 #include <filesystem>
 
-#include "comm/worlds.h"
+#include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 

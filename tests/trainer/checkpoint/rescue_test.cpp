@@ -8,6 +8,7 @@
 #include <thread>
 
 #include "core/error.h"
+#include "tests/support/thread_world.h"
 #include "tests/trainer/checkpoint/outage.h"
 #include "tests/trainer/recorded_run.h"
 #include "trainer/checkpoint/checkpoint_folder.h"

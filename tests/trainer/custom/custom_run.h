@@ -9,8 +9,8 @@
 #include <string>
 #include <vector>
 
-#include "comm/worlds.h"
 #include "tests/support/scratch_directory.h"
+#include "tests/support/thread_world.h"
 #include "tests/trainer/custom/two_heads.h"
 #include "trainer/run/training.h"
 #include "trainer/setup/schema.h"

@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "comm/collectives.h"
-#include "comm/worlds.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::trainer::large_sum_test {
 namespace {

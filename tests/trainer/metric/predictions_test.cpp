@@ -1,5 +1,6 @@
 // The file of predictions has one row a sample in the split's order, whoever evaluated it: the same bits at
 // any number of ranks, also with more ranks than microbatches; and it appears whole or not at all.
+#include "tests/support/thread_world.h"
 #include "trainer/inference/prediction_file.h"
 
 #include <gtest/gtest.h>

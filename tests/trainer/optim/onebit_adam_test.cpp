@@ -7,7 +7,7 @@
 
 #include "comm/compress/compression.h"
 #include "comm/exchange.h"
-#include "comm/worlds.h"
+#include "tests/support/thread_world.h"
 #include "tests/trainer/optim/optimizer_rig.h"
 
 namespace lockstep::trainer::onebit_adam_test {

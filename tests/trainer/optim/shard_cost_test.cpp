@@ -4,6 +4,7 @@
 #include <numeric>
 
 #include "tests/core/backwards_padded.h"
+#include "tests/support/thread_world.h"
 #include "tests/trainer/saved_runs.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/graph_replica.h"

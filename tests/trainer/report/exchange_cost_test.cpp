@@ -1,13 +1,12 @@
 // What exchanges of parameters cost, and which period that suggests: on given numbers.
 #include "trainer/report/exchange_cost.h"
+#include "tests/support/thread_world.h"
 
 #include <gtest/gtest.h>
 
 #include <mutex>
 #include <string>
 #include <vector>
-
-#include "comm/worlds.h"
 
 namespace lockstep::trainer::exchange_cost_test {
 namespace {

@@ -1,12 +1,12 @@
 // The gradient noise scale on a model whose gradient and noise are known, and what it is measured from.
 #include "trainer/report/noise_scale.h"
+#include "tests/support/thread_world.h"
 
 #include <gtest/gtest.h>
 
 #include <cmath>
 #include <mutex>
 
-#include "comm/worlds.h"
 #include "core/random.h"
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"

@@ -7,8 +7,8 @@
 #include <limits>
 #include <nlohmann/json.hpp>
 
-#include "comm/worlds.h"
 #include "tests/support/refusal.h"
+#include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/report/progress.h"

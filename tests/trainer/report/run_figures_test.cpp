@@ -12,8 +12,8 @@
 #include <set>
 #include <thread>
 
-#include "comm/worlds.h"
 #include "core/error.h"
+#include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 #include "tests/trainer/saved_runs.h"
 #include "trainer/report/progress.h"

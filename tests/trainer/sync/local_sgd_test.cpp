@@ -5,7 +5,7 @@
 #include <limits>
 #include <mutex>
 
-#include "comm/worlds.h"
+#include "tests/support/thread_world.h"
 #include "tests/trainer/recorded_run.h"
 #include "tests/trainer/sync/rule_bench.h"
 #include "tests/trainer/sync/rule_runs.h"

@@ -1,12 +1,12 @@
 // Steps that keep their gradients to themselves, for a measurement, leave no trace in the model.
 #include "trainer/run/no_sync_steps.h"
+#include "tests/support/thread_world.h"
 
 #include <gtest/gtest.h>
 
 #include <fstream>
 #include <nlohmann/json.hpp>
 
-#include "comm/worlds.h"
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/recipe/recipe.h"

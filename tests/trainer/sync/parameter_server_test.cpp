@@ -8,10 +8,10 @@
 #include <iterator>
 #include <numeric>
 
-#include "comm/worlds.h"
 #include "core/random.h"
 #include "tests/support/compress/compress_rig.h"
 #include "tests/support/scratch_directory.h"
+#include "tests/support/thread_world.h"
 #include "trainer/sync/async/arrival_log.h"
 #include "trainer/sync/async/parameter_server.h"
 #include "trainer/sync/async/server_client.h"

@@ -1,6 +1,7 @@
 #include "tests/trainer/sync/rule_bench.h"
 
 #include "core/vector/vector.h"
+#include "tests/support/thread_world.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/device/backends.h"
 

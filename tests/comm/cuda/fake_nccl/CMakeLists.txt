@@ -3,7 +3,7 @@ lockstep_test(
   comm_cuda_fake_nccl
   LABELS gpu
   UNSANITIZED communicator_test.cpp fake_nccl.cpp transport_test.cpp watch_test.cpp
-  LINKS lockstep::comm)
+  LINKS lockstep::comm lockstep_test_threads)
 target_include_directories(test_comm_cuda_fake_nccl PRIVATE ${NCCL_INCLUDE_DIR})
 target_link_options(test_comm_cuda_fake_nccl PRIVATE LINKER:--wrap=cudaSetDevice)
 

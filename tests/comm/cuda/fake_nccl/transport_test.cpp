@@ -6,9 +6,9 @@
 #include "comm/collectives.h"
 #include "comm/device_transport.h"
 #include "comm/named.h"
-#include "comm/worlds.h"
 #include "tests/comm/cuda/fake_nccl/fake_nccl.h"
 #include "tests/support/gpu.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::transport_test {
 namespace {

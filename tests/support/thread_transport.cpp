@@ -1,4 +1,4 @@
-#include "comm/transport/threads.h"
+#include "tests/support/thread_transport.h"
 
 #include <spdlog/fmt/fmt.h>
 

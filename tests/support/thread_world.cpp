@@ -1,4 +1,6 @@
 // Ranks as threads of this process: the harness, and which of several failures is the one to tell.
+#include "tests/support/thread_world.h"
+
 #include <algorithm>
 #include <exception>
 #include <thread>
@@ -6,9 +8,8 @@
 #include <vector>
 
 #include "comm/transport/processors.h"
-#include "comm/transport/threads.h"
-#include "comm/worlds.h"
 #include "core/system/host_name.h"
+#include "tests/support/thread_transport.h"
 
 namespace lockstep::comm {
 
