@@ -211,12 +211,4 @@ std::unique_ptr<Kernel> make_attention_products(const Site& site) {
   return std::make_unique<AttentionKernel>(site);
 }
 
-std::unique_ptr<Kernel> make_attention(const Site& site) {
-  if (site.options.compute != Dtype::f32 &&
-      lockstep::cuda::compute_capability(site.options.device) >= lockstep::cuda::kAmpere) {
-    if (auto fused = make_attention_cudnn(site)) return fused;
-  }
-  return make_attention_products(site);
-}
-
 }  // namespace lockstep::models::cuda

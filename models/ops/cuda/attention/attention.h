@@ -16,7 +16,5 @@ struct AttentionShape {
 [[nodiscard]] AttentionShape attention_shape(const Site& site);
 
 [[nodiscard]] std::unique_ptr<Kernel> make_attention_products(const Site& site);
-/// Null where cuDNN has no kernel for it.
-[[nodiscard]] std::unique_ptr<Kernel> make_attention_cudnn(const Site& site);
 
 }  // namespace lockstep::models::cuda

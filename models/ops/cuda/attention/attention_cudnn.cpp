@@ -8,6 +8,7 @@
 #include "models/ops/cuda/attention/attention.h"
 #include "models/ops/cuda/attention/attention_mask.h"
 #include "models/ops/cuda/attention/attention_plan.h"
+#include "models/ops/cuda/kernels.h"
 #include "models/ops/cuda/rowwise.h"
 
 namespace lockstep::models::cuda {
@@ -123,8 +124,7 @@ class CudnnAttention final : public CudaKernel {
   std::int64_t many_, readers_ = 0;
 };
 
-}  // namespace
-
+/// Returns null where cuDNN has no kernel for it.
 std::unique_ptr<Kernel> make_attention_cudnn(const Site& site) {
   AttentionPlanSpec spec{.shape = attention_shape(site),
                          .dtype = site.options.compute,
@@ -144,6 +144,16 @@ std::unique_ptr<Kernel> make_attention_cudnn(const Site& site) {
   auto dropped = attention_plan(spec);
   if (dropped == nullptr) return nullptr;
   return std::make_unique<CudnnAttention>(site, std::move(plain), std::move(dropped), spec.shape.samples);
+}
+
+}  // namespace
+
+std::unique_ptr<Kernel> make_attention(const Site& site) {
+  if (site.options.compute != Dtype::f32 &&
+      lockstep::cuda::compute_capability(site.options.device) >= lockstep::cuda::kAmpere) {
+    if (auto fused = make_attention_cudnn(site)) return fused;
+  }
+  return make_attention_products(site);
 }
 
 }  // namespace lockstep::models::cuda
