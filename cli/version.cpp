@@ -24,6 +24,9 @@ std::string compiler() {
 #endif
 }
 
+/// Only wheels choose their MPI library. Their loader has either loaded CUDA or left the reason why not.
+bool is_cuda_wheel() { return comm::library_choice() && (is_built(DeviceKind::cuda) || cuda_obstacle()); }
+
 std::string cuda_text() {
   if (is_built(DeviceKind::cuda)) return backend_of({DeviceKind::cuda, 0}).versions();
   const auto obstacle = cuda_obstacle();
@@ -46,7 +49,8 @@ std::vector<std::pair<std::string, std::string>> components() {
 }  // namespace
 
 std::string version_text() {
-  std::string text = "lockstep " LOCKSTEP_VERSION "\n";
+  std::string text =
+      is_cuda_wheel() ? "lockstep " LOCKSTEP_VERSION " (CUDA wheel)\n" : "lockstep " LOCKSTEP_VERSION "\n";
   for (const auto& [name, version] : components()) text += fmt::format("  {:<9} {}\n", name, version);
   return text;
 }

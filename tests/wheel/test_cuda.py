@@ -170,6 +170,7 @@ def test_hint_for_missing_packages_lists_those_of_the_extra(isolated, driver):
 def test_version_reports_the_packages_without_a_driver(run, isolated):
     assert "no NVIDIA driver (NVIDIA's libraries are installed)" in run(PROGRAM, "--version")
     output = isolated("--version")
+    assert "(CUDA wheel)" in output
     assert "no NVIDIA driver, and the CUDA 13 runtime cannot be loaded" in output
     assert "pip install" in output and re.search(r"NCCL +not loaded", output)
 
