@@ -4,6 +4,7 @@
 #include <cstring>
 
 #include "tests/cli/program_test.h"
+#include "tests/support/stored_weights.h"
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/state_dict.h"
 #include "trainer/weights/weights.h"
@@ -69,7 +70,7 @@ TEST_F(Export, both_formats_hold_the_same_bits) {
   write_images("c.yaml", "{name: cnn, cnn: {channels: [4]}}");
   const auto safetensors = exported();
   run("$L export --format=hdf5 " + file("run") + " " + file("w.h5"));
-  const auto hdf5 = trainer::read_state_dict(file("w.h5"));
+  const auto hdf5 = trainer::read_all(trainer::open_state_dict(file("w.h5")));
   ASSERT_EQ(hdf5.size(), safetensors.size());
   for (const auto& [name, tensor] : safetensors) {
     EXPECT_EQ(hdf5.at(name).values, tensor.values) << name;

@@ -3,6 +3,7 @@
 
 #include <cmath>
 
+#include "tests/support/stored_weights.h"
 #include "tests/support/thread_world.h"
 #include "tests/trainer/compressed_run.h"
 #include "trainer/checkpoint/checkpoint.h"

@@ -9,6 +9,7 @@
 
 #include "comm/allreduce/schedule.h"
 #include "comm/compress/compressor.h"
+#include "tests/support/stored_weights.h"
 #include "tests/support/thread_world.h"
 #include "tests/trainer/compressed_run.h"
 #include "trainer/checkpoint/checkpoint.h"

@@ -5,6 +5,7 @@
 #include <map>
 
 #include "tests/support/refusal.h"
+#include "tests/support/stored_weights.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 

@@ -7,6 +7,7 @@
 #include <cstring>
 #include <map>
 
+#include "tests/support/stored_weights.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 

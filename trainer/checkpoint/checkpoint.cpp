@@ -285,6 +285,4 @@ std::string shared_state_file(const std::string& path) {
   return (place / kSharedFile).string();
 }
 
-StateMap read_shared_state(const std::string& path) { return read_state_file(shared_state_file(path)); }
-
 }  // namespace lockstep::trainer

@@ -70,10 +70,8 @@ void add_to_checkpoint(const std::string& run_directory, std::int64_t step, cons
 /// Collective, blocking. The contents of that file on every rank.
 [[nodiscard]] StateMap state_of_rank(const Checkpoint& checkpoint, int old, comm::Control& control);
 
-/// The shared part of one checkpoint (a step-N directory, its manifest.json, or a run directory: the newest),
-/// for evaluation and export.
-[[nodiscard]] StateMap read_shared_state(const std::string& path);
-/// The same as the path of its file, which is whole; files of single ranks are not looked at.
+/// Returns the verified file with the shared part of one checkpoint (a step-N directory, its manifest.json,
+/// or a run directory: the newest). The files of single ranks are not checked.
 [[nodiscard]] std::string shared_state_file(const std::string& path);
 
 }  // namespace lockstep::trainer

@@ -38,14 +38,4 @@ inline NamedTensors read_all(const StoredTensors& stored) {
   return tensors;
 }
 
-/// Lends `tensors`, which must outlive the result.
-inline StoredTensors lend(const NamedTensors& tensors) {
-  StoredTensors stored;
-  for (const auto& [name, tensor] : tensors) {
-    StoredTensor& each = stored[name] = {tensor.shape, tensor.type, nullptr};
-    if (tensor.readable()) each.read = [&values = tensor.values] { return values; };
-  }
-  return stored;
-}
-
 }  // namespace lockstep::trainer

@@ -1,5 +1,5 @@
-// What a run trains: a Module, and a DataSource each for training and evaluation. Use make_workload(), or
-// derive from Workload to act at the stages of a run, as the built-in models and datasets do.
+// What a run trains: a Module, and a DataSource each for training and evaluation. A Workload provides them,
+// and may act at the stages of a run, as the built-in models and datasets do.
 #pragma once
 
 #include <functional>
@@ -35,7 +35,8 @@ class Workload {
   virtual void open(comm::World& /*world*/, Device /*device*/) {}
 
   [[nodiscard]] virtual const data::DataSource& training_data() const = 0;
-  /// Never read with eval.split none.
+  /// Never read with eval.split none. Checkpoints record its name: if that changes, earlier results no longer
+  /// count as the best.
   [[nodiscard]] virtual const data::DataSource& evaluation_data() const = 0;
   /// `saved` is the checkpoint that the run resumes from, if any.
   virtual void set_plan(const BatchPlan& /*plan*/, const std::optional<ResumePoint>& /*saved*/) {}
@@ -82,13 +83,6 @@ class Workload {
     return nullptr;
   }
 };
-
-/// The sources must outlive the run. Checkpoints record the name of `evaluation`: if it changes, earlier
-/// results no longer count as the best.
-[[nodiscard]] std::unique_ptr<Workload> make_workload(models::ModuleFactory module,
-                                                      const data::DataSource& training,
-                                                      const data::DataSource& evaluation,
-                                                      WorkloadTraits traits = {});
 
 /// Throws unless both sources have samples, and tensors of the same names, types and shapes.
 void check_sources(const data::DataSource& trained, const data::DataSource& evaluated);

@@ -228,8 +228,6 @@ StoredTensors open_safetensors(const std::string& path) {
   return tensors;
 }
 
-NamedTensors read_safetensors(const std::string& path) { return read_all(open_safetensors(path)); }
-
 std::map<std::string, std::string> safetensors_facts(const std::string& path) {
   Data data;
   const nlohmann::json header = open_header(path, data);

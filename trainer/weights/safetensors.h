@@ -17,9 +17,6 @@ namespace lockstep::trainer {
 /// inconsistent.
 [[nodiscard]] StoredTensors open_safetensors(const std::string& path);
 
-/// The same, read.
-[[nodiscard]] NamedTensors read_safetensors(const std::string& path);
-
 /// The texts of its metadata. Throws as open_safetensors().
 [[nodiscard]] std::map<std::string, std::string> safetensors_facts(const std::string& path);
 

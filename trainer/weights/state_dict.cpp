@@ -62,8 +62,6 @@ StoredTensors open_state_dict(const std::string& path) {
   });
 }
 
-NamedTensors read_state_dict(const std::string& path) { return read_all(open_state_dict(path)); }
-
 std::map<std::string, std::string> state_dict_facts(const std::string& path) {
   return as_weight_fault([&] {
     const auto file = data::Hdf5File::open(path);

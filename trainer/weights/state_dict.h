@@ -13,9 +13,6 @@ namespace lockstep::trainer {
 /// missing, truncated, not HDF5, or without datasets.
 [[nodiscard]] StoredTensors open_state_dict(const std::string& path);
 
-/// The same, read.
-[[nodiscard]] NamedTensors read_state_dict(const std::string& path);
-
 /// The attributes of the file, as texts. Throws as open_state_dict().
 [[nodiscard]] std::map<std::string, std::string> state_dict_facts(const std::string& path);
 

@@ -11,7 +11,6 @@
 
 #include "core/error.h"
 #include "trainer/optim/parameter_rates.h"
-#include "trainer/weights/safetensors.h"
 #include "trainer/weights/weight_match.h"
 #include "trainer/weights/weight_metadata.h"
 
@@ -221,8 +220,6 @@ std::vector<std::string> notes_on(const Matching& found, const std::string& orig
 
 }  // namespace
 
-NamedTensors read_weights(const std::string& path) { return read_all(open_weights(path).tensors); }
-
 std::vector<std::string> assign_weights(const WeightFile& file, const models::WeightConventions& model,
                                         ParameterStore& store, const WeightOptions& options) {
   std::vector<std::string> notes = check_weight_metadata(file, model);
@@ -245,12 +242,6 @@ std::vector<std::string> assign_weights(const WeightFile& file, const models::We
     store.write(each->name, std::vector<float>(static_cast<std::size_t>(each->shape.count())));
   std::ranges::move(notes_on(found, file.path), std::back_inserter(notes));
   return notes;
-}
-
-std::vector<std::string> assign_weights(const NamedTensors& tensors, const std::string& origin,
-                                        const models::WeightConventions& model, ParameterStore& store,
-                                        const WeightOptions& options) {
-  return assign_weights({origin, lend(tensors)}, model, store, options);
 }
 
 std::vector<std::string> load_weights(const std::string& path, const models::WeightConventions& model,
@@ -296,19 +287,6 @@ NamedTensors with_foreign_names(const models::WeightConventions& model, NamedTen
     theirs[found == foreign.end() ? name : found->theirs] = std::move(tensor);
   }
   return theirs;
-}
-
-NamedTensors collect_weights(const models::WeightConventions& model, const ParameterStore& store) {
-  NamedTensors ours;
-  for (const SlotLayout* layout : {&store.all_parameters(), &store.state_layout()}) {
-    for (const Slot& slot : layout->slots()) ours[slot.name] = {slot.shape, store.read(slot.name)};
-  }
-  return with_foreign_names(model, std::move(ours));
-}
-
-void export_safetensors(const std::string& path, const models::WeightConventions& model,
-                        const ParameterStore& store) {
-  write_safetensors(path, collect_weights(model, store));
 }
 
 }  // namespace lockstep::trainer

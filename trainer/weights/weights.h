@@ -27,9 +27,6 @@ struct WeightOptions {
   bool grey_from_rgb = false;            ///< accept RGB weights for grey images even with Misfits::refuse
 };
 
-/// The tensors of any file that open_weights() accepts, under the file's names.
-[[nodiscard]] NamedTensors read_weights(const std::string& path);
-
 /// Loads every parameter and buffer. Strips a common name prefix, accepts linear weights in either
 /// orientation, and skips "num_batches_tracked" and the names that the model ignores. Returns notes on how
 /// the file was adapted. Throws Fault::checkpoint with the tensor's name and both shapes, leaving the store
@@ -38,9 +35,6 @@ struct WeightOptions {
 /// (trainer/weights/weight_metadata.h). Blocking: no stream may use the store.
 std::vector<std::string> assign_weights(const WeightFile& file, const models::WeightConventions& model,
                                         ParameterStore& store, const WeightOptions& options = {});
-std::vector<std::string> assign_weights(const NamedTensors& tensors, const std::string& origin,
-                                        const models::WeightConventions& model, ParameterStore& store,
-                                        const WeightOptions& options = {});
 
 /// open_weights(), then assign_weights().
 std::vector<std::string> load_weights(const std::string& path, const models::WeightConventions& model,
@@ -56,15 +50,7 @@ std::vector<std::string> load_weights(const std::string& path, const models::Wei
                                                             const models::WeightConventions& model,
                                                             ParameterStore& store);
 
-/// Every parameter and buffer, with the names and layout of the PyTorch ecosystem. Blocking.
-[[nodiscard]] NamedTensors collect_weights(const models::WeightConventions& model,
-                                           const ParameterStore& store);
-
 /// Converts tensors from Lockstep's names and layout to those of the PyTorch ecosystem.
 [[nodiscard]] NamedTensors with_foreign_names(const models::WeightConventions& model, NamedTensors ours);
-
-/// collect_weights() into a safetensors file.
-void export_safetensors(const std::string& path, const models::WeightConventions& model,
-                        const ParameterStore& store);
 
 }  // namespace lockstep::trainer

@@ -1,6 +1,7 @@
 // Checkpoints appear whole or not at all: round trips at several rank counts, every kind of damage, the rule
 // of what is kept.
 #include "trainer/checkpoint/checkpoint.h"
+#include "tests/support/stored_weights.h"
 #include "tests/support/thread_world.h"
 
 #include <gtest/gtest.h>

@@ -9,6 +9,7 @@
 
 #include "core/random.h"
 #include "tests/support/refusal.h"
+#include "tests/support/stored_weights.h"
 #include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint.h"

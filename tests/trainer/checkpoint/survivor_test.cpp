@@ -12,6 +12,7 @@
 #include <utility>
 
 #include "comm/compress/compressor.h"
+#include "tests/support/stored_weights.h"
 #include "tests/support/thread_world.h"
 #include "tests/trainer/checkpoint/outage.h"
 #include "tests/trainer/recorded_run.h"

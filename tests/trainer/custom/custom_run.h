@@ -9,6 +9,7 @@
 #include <string>
 #include <vector>
 
+#include "tests/support/plain_workload.h"
 #include "tests/support/scratch_directory.h"
 #include "tests/support/thread_world.h"
 #include "tests/trainer/custom/two_heads.h"

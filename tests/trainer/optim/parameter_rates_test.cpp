@@ -7,6 +7,7 @@
 #include <filesystem>
 
 #include "tests/support/refusal.h"
+#include "tests/support/stored_weights.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/optim/parameter_rates.h"

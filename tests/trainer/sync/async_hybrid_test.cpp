@@ -10,6 +10,7 @@
 #include <regex>
 
 #include "tests/models/needs_cpu_backend.h"
+#include "tests/support/plain_workload.h"
 #include "tests/support/thread_world.h"
 #include "tests/trainer/custom/two_heads.h"
 #include "tests/trainer/recorded_run.h"

@@ -6,6 +6,7 @@
 #include <string>
 #include <vector>
 
+#include "tests/support/stored_weights.h"
 #include "tests/trainer/recorded_run.h"
 #include "tests/trainer/sync/rule_bench.h"
 #include "tests/trainer/sync/rule_runs.h"

@@ -7,6 +7,7 @@
 #include <fstream>
 
 #include "tests/support/refusal.h"
+#include "tests/support/stored_weights.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/files/run_lock.h"

@@ -2,6 +2,7 @@
 // refused in an evaluation; a file of another model is refused by both.
 #include <gtest/gtest.h>
 
+#include "tests/support/stored_weights.h"
 #include "tests/support/tiny_run.h"
 #include "tests/trainer/weights/weights_subject.h"
 #include "trainer/weights/safetensors.h"

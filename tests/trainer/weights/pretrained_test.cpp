@@ -6,6 +6,7 @@
 
 #include "data/hdf5/hdf5_file.h"
 #include "tests/support/refusal.h"
+#include "tests/support/stored_weights.h"
 #include "tests/support/tiny_run.h"
 #include "tests/trainer/weights/weights_subject.h"
 #include "trainer/builtin/data_sets.h"

@@ -7,6 +7,7 @@
 
 #include "core/random.h"
 #include "tests/support/refusal.h"
+#include "tests/support/stored_weights.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/weights/safetensors.h"
 

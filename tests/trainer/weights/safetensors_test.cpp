@@ -1,5 +1,6 @@
 // safetensors against bytes written by hand: what is written, what is read, what is refused.
 #include "trainer/weights/safetensors.h"
+#include "tests/support/stored_weights.h"
 
 #include <gtest/gtest.h>
 

@@ -5,6 +5,7 @@
 #include <fstream>
 
 #include "tests/support/scratch_directory.h"
+#include "tests/support/stored_weights.h"
 #include "tests/trainer/weights/weights_subject.h"
 #include "trainer/weights/weights.h"
 

@@ -10,6 +10,7 @@
 #include <set>
 
 #include "models/zoo/model.h"
+#include "tests/support/stored_weights.h"
 #include "tests/trainer/weights/weights_subject.h"
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/state_dict.h"

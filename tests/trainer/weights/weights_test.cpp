@@ -1,5 +1,6 @@
 // Weights by name into and out of models: round trips through files, foreign names, and precise refusals.
 #include "trainer/weights/weights.h"
+#include "tests/support/stored_weights.h"
 
 #include <gtest/gtest.h>
 
@@ -235,7 +236,7 @@ TEST(Weights, published_resnet20_state_dict_loads) {
   LOCKSTEP_NEEDS_DATA(path);
   Subject subject = resnet();
   load_weights(path, *subject.model, subject.store);
-  const NamedTensors file = read_state_dict(path);
+  const NamedTensors file = read_all(open_state_dict(path));
   EXPECT_EQ(subject.store.read("linear.weight"), file.at("linear.weight").values);
   EXPECT_EQ(subject.store.read("bn1.running_var"), file.at("bn1.running_var").values);
   Subject option_b("resnet", {{"shortcut", "B"}}, images({3, 32, 32}, 10), 1);
