@@ -105,17 +105,13 @@ class Dgc final : public Compressor {
   RevertibleState velocity_, waiting_;  ///< u, v
 };
 
-std::unique_ptr<Compressor> make_dgc(const Options& options, const CompressorContext& context) {
-  return std::make_unique<Dgc>(options, context);
-}
-
 bool dgc_fits(const CompressorContext& context) { return context.momentum.kind == MomentumKind::heavy_ball; }
 
 }  // namespace
 
 const CompressorRegistry::Row kDgc{
     "dgc",        "Deep Gradient Compression: top-k of the accumulated momentum, with warm-up",
-    kDgcSettings, make_dgc,
+    kDgcSettings, CompressorRegistry::construct<Dgc>,
     dgc_fits,     {.start = Start::custom, .pattern = PayloadPattern::all_gather}};
 
 }  // namespace lockstep::comm

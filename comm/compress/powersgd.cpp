@@ -194,10 +194,6 @@ class PowerSgd final : public Compressor {
   FlatArray places_, matrices_;  ///< only where some slot is stored in another order
 };
 
-std::unique_ptr<Compressor> make_powersgd(const Options& options, const CompressorContext& context) {
-  return std::make_unique<PowerSgd>(options, context);
-}
-
 /// P, then Q = M^T P. P is orthonormal, so P Q^T is a projection of M. Two power iterations from a random
 /// start replace PowerSGD's warm start, which would be state.
 class LowRankTensor final : public TensorCodec {
@@ -275,7 +271,7 @@ TensorFormat low_rank_format(const Options& settings, const Slot& slot) {
 
 const CompressorRegistry::Row kPowerSgd{
     "powersgd",        "PowerSGD: low-rank approximation by warm-started power iteration",
-    kPowersgdSettings, make_powersgd,
+    kPowersgdSettings, CompressorRegistry::construct<PowerSgd>,
     nullptr,           {Start::exact, low_rank_format}};
 
 }  // namespace lockstep::comm

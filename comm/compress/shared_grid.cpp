@@ -74,10 +74,6 @@ class SharedGrid final : public Compressor {
   FlatArray everyones_, codes_;
 };
 
-std::unique_ptr<Compressor> make_shared_grid(const Options& options, const CompressorContext& context) {
-  return std::make_unique<SharedGrid>(options, context);
-}
-
 /// Codes, then the step of each block's grid.
 class GridTensor final : public TensorCodec {
  public:
@@ -126,7 +122,7 @@ const CompressorRegistry::Row kSharedGrid{
     "shared_grid",
     "integer quantisation with a scale shared by all ranks; the result is independent of reduction order",
     kSharedGridSettings,
-    make_shared_grid,
+    CompressorRegistry::construct<SharedGrid>,
     nullptr,
     {.format = grid_format}};
 

@@ -110,15 +110,11 @@ class SignVote final : public TwoShot {
   RevertibleState momentum_;  ///< u
 };
 
-std::unique_ptr<Compressor> make_sign_vote(const Options& options, const CompressorContext& context) {
-  return std::make_unique<SignVote>(options, context);
-}
-
 }  // namespace
 
 const CompressorRegistry::Row kSignVote{
     "sign_vote",       "signSGD with majority vote: 1 bit per value for the votes, 2 bits for the result",
-    kSignVoteSettings, make_sign_vote,
+    kSignVoteSettings, CompressorRegistry::construct<SignVote>,
     nullptr,           {Start::exact, sign_format, PayloadPattern::two_shot}};
 
 }  // namespace lockstep::comm

@@ -156,11 +156,6 @@ class RandomK final : public SharedIndices {
   FlatArray indices_;
 };
 
-template <class Part>
-std::unique_ptr<Compressor> make_topk(const Options& options, const CompressorContext& context) {
-  return std::make_unique<Part>(options, context);
-}
-
 enum class SparseChoice : std::uint8_t { largest, random };
 
 /// Positions, then values. Random positions are sent too, because the receiver does not know the key.
@@ -212,17 +207,18 @@ TensorFormat sparse_format(const Options& settings, const Slot& slot) {
 
 const CompressorRegistry::Row kTopKRow{
     "topk",  "top-k sparsification: each rank sends its largest values and their indices",
-    kTopK,   make_topk<TopK>,
+    kTopK,   CompressorRegistry::construct<TopK>,
     nullptr, {Start::exact, sparse_format<SparseChoice::largest>, PayloadPattern::all_gather}};
 const CompressorRegistry::Row kSharedTopKRow{
     "shared_topk",
     "top-k with indices chosen by one rank (ScaleCom): traffic does not grow with the number of ranks",
     kSharedTopK,
-    make_topk<SharedTopK>,
+    CompressorRegistry::construct<SharedTopK>,
     nullptr,
     {Start::exact, sparse_format<SparseChoice::largest>}};
 const CompressorRegistry::Row kRandomKRow{
-    "random_k", "random-k sparsification with the same indices on all ranks", kRandomK, make_topk<RandomK>,
+    "random_k", "random-k sparsification with the same indices on all ranks",
+    kRandomK,   CompressorRegistry::construct<RandomK>,
     nullptr,    {Start::exact, sparse_format<SparseChoice::random>}};
 
 }  // namespace lockstep::comm

@@ -31,13 +31,9 @@ class Dragonfly final : public Fabric {
   double width_;
 };
 
-std::unique_ptr<Fabric> make_dragonfly(const Options& options, int nodes) {
-  return std::make_unique<Dragonfly>(options, nodes);
-}
-
 }  // namespace
 
 const FabricRegistry::Row kDragonfly{"dragonfly", "groups of nodes with one link between any two groups",
-                                     kDragonflySettings, make_dragonfly};
+                                     kDragonflySettings, FabricRegistry::construct<Dragonfly>};
 
 }  // namespace lockstep::comm

@@ -50,13 +50,9 @@ class FatTree final : public Fabric {
   double hop_s_;
 };
 
-std::unique_ptr<Fabric> make_fat_tree(const Options& options, int nodes) {
-  return std::make_unique<FatTree>(options, nodes);
-}
-
 }  // namespace
 
 const FabricRegistry::Row kFatTree{"fat_tree", "nodes on leaf switches whose uplinks may be oversubscribed",
-                                   kFatTreeSettings, make_fat_tree};
+                                   kFatTreeSettings, FabricRegistry::construct<FatTree>};
 
 }  // namespace lockstep::comm

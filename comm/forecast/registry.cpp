@@ -12,15 +12,11 @@ class Full final : public Fabric {
   void route(int /*from*/, int /*to*/, std::vector<int>& /*way*/) const override {}
 };
 
-std::unique_ptr<Fabric> make_full(const Options& /*options*/, int /*nodes*/) {
-  return std::make_unique<Full>();
-}
-
 }  // namespace
 
 const FabricRegistry& fabrics() {
   static const FabricRegistry::Row kRows[] = {
-      {"full", "non-blocking network with full bisection bandwidth", {}, make_full},
+      {"full", "non-blocking network with full bisection bandwidth", {}, FabricRegistry::construct<Full>},
       kFatTree,
       kDragonfly,
       kTorus};

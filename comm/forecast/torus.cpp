@@ -63,13 +63,9 @@ class Torus3d final : public Fabric {
   int sides_[3] = {1, 1, 1};
 };
 
-std::unique_ptr<Fabric> make_torus3d(const Options& options, int nodes) {
-  return std::make_unique<Torus3d>(options, nodes);
-}
-
 }  // namespace
 
 const FabricRegistry::Row kTorus{"torus", "3-D torus in which each node is linked only to its neighbours",
-                                 kTorusSettings, make_torus3d};
+                                 kTorusSettings, FabricRegistry::construct<Torus3d>};
 
 }  // namespace lockstep::comm

@@ -7,6 +7,7 @@
 #include <span>
 #include <string>
 #include <string_view>
+#include <type_traits>
 #include <vector>
 
 #include "core/config/options.h"
@@ -32,6 +33,16 @@ class Registry {
     Fits fits = nullptr;  ///< whether it can be made for this; null: it needs nothing special
     RowTraits<Interface> traits = {};
   };
+
+  /// Row::make for a class that is constructed from the same arguments, or from none.
+  template <class Part>
+  static std::unique_ptr<Interface> construct([[maybe_unused]] const Options& options,
+                                              [[maybe_unused]] Args... args) {
+    if constexpr (std::is_default_constructible_v<Part>)
+      return std::make_unique<Part>();
+    else
+      return std::make_unique<Part>(options, args...);
+  }
 
   constexpr Registry(std::string_view kind, std::span<const Row> rows, std::span<const RowAlias> aliases = {})
       : kind_(kind), rows_(rows), aliases_(aliases) {}

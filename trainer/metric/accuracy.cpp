@@ -59,10 +59,9 @@ class Accuracy final : public Metric {
 
 }  // namespace
 
-const Registry<Metric>::Row kAccuracy{
-    "accuracy",
-    "top-1 and top-5 classification accuracy (one label per sample)",
-    {},
-    [](const Options&) -> std::unique_ptr<Metric> { return std::make_unique<Accuracy>(); }};
+const Registry<Metric>::Row kAccuracy{"accuracy",
+                                      "top-1 and top-5 classification accuracy (one label per sample)",
+                                      {},
+                                      Registry<Metric>::construct<Accuracy>};
 
 }  // namespace lockstep::trainer

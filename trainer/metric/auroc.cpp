@@ -101,6 +101,6 @@ const Registry<Metric>::Row kAuroc{
     "auroc",
     "area under the ROC curve and F1 score, averaged over labels, for multi-label classification",
     {},
-    [](const Options&) -> std::unique_ptr<Metric> { return std::make_unique<Auroc>(); }};
+    Registry<Metric>::construct<Auroc>};
 
 }  // namespace lockstep::trainer

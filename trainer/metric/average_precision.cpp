@@ -231,8 +231,6 @@ std::vector<std::pair<std::string, double>> PrecisionTally::results(std::span<co
 
 const Registry<Metric>::Row kAveragePrecision{
     "average_precision", "mean average precision (mAP) of detected boxes by COCO's rule",
-    kAveragePrecisionSettings, [](const Options& settings) -> std::unique_ptr<Metric> {
-      return std::make_unique<AveragePrecision>(settings);
-    }};
+    kAveragePrecisionSettings, Registry<Metric>::construct<AveragePrecision>};
 
 }  // namespace lockstep::trainer

@@ -81,10 +81,9 @@ class Iou final : public Metric {
 
 }  // namespace
 
-const Registry<Metric>::Row kIou{
-    "iou",
-    "mean intersection over union (mIoU) for segmentation (one label per pixel)",
-    {},
-    [](const Options&) -> std::unique_ptr<Metric> { return std::make_unique<Iou>(); }};
+const Registry<Metric>::Row kIou{"iou",
+                                 "mean intersection over union (mIoU) for segmentation (one label per pixel)",
+                                 {},
+                                 Registry<Metric>::construct<Iou>};
 
 }  // namespace lockstep::trainer

@@ -32,6 +32,6 @@ const Registry<Metric>::Row kPerplexity{
     "perplexity",
     "mean loss per token and its exponential, the perplexity of a language model",
     {},
-    [](const Options&) -> std::unique_ptr<Metric> { return std::make_unique<Perplexity>(); }};
+    Registry<Metric>::construct<Perplexity>};
 
 }  // namespace lockstep::trainer

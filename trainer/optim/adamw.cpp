@@ -51,14 +51,10 @@ class AdamW final : public FlatOptimizer {
   AdamRule rule_;
 };
 
-std::unique_ptr<Optimizer> make_adamw(const Options& options, const SlotLayout& layout, Device device) {
-  return std::make_unique<AdamW>(options, layout, device);
-}
-
 }  // namespace
 
 const OptimizerRegistry::Row kAdamW{"adamw",        "Adam with decoupled weight decay",
-                                    kAdamwSettings, make_adamw,
+                                    kAdamwSettings, OptimizerRegistry::construct<AdamW>,
                                     nullptr,        {.state_kind = "adam", .scope = UpdateScope::element}};
 
 }  // namespace lockstep::trainer

@@ -39,14 +39,10 @@ class Lamb final : public FlatOptimizer {
   AdamRule rule_;
 };
 
-std::unique_ptr<Optimizer> make_lamb(const Options& options, const SlotLayout& layout, Device device) {
-  return std::make_unique<Lamb>(options, layout, device);
-}
-
 }  // namespace
 
 const OptimizerRegistry::Row kLamb{"lamb",        "Adam with layer-wise trust ratios, for large batches",
-                                   kLambSettings, make_lamb,
+                                   kLambSettings, OptimizerRegistry::construct<Lamb>,
                                    nullptr,       {.state_kind = "adam", .scope = UpdateScope::norms}};
 
 }  // namespace lockstep::trainer

@@ -38,15 +38,11 @@ class Lars final : public FlatOptimizer {
   LarsRule rule_;
 };
 
-std::unique_ptr<Optimizer> make_lars(const Options& options, const SlotLayout& layout, Device device) {
-  return std::make_unique<Lars>(options, layout, device);
-}
-
 }  // namespace
 
 const OptimizerRegistry::Row kLars{
     "lars",        "SGD with momentum and layer-wise trust ratios, for large batches",
-    kLarsSettings, make_lars,
+    kLarsSettings, OptimizerRegistry::construct<Lars>,
     nullptr,       {.state_kind = "lars", .restarts_from = "sgd", .scope = UpdateScope::norms}};
 
 }  // namespace lockstep::trainer

@@ -65,15 +65,11 @@ class Muon final : public FlatOptimizer {
   MuonRule rule_;
 };
 
-std::unique_ptr<Optimizer> make_muon(const Options& options, const SlotLayout& layout, Device device) {
-  return std::make_unique<Muon>(options, layout, device);
-}
-
 }  // namespace
 
 const OptimizerRegistry::Row kMuon{
     "muon",        "orthogonalised momentum for hidden layers, AdamW for the other parameters",
-    kMuonSettings, make_muon,
+    kMuonSettings, OptimizerRegistry::construct<Muon>,
     nullptr,       {.state_kind = "muon", .scope = UpdateScope::matrix}};
 
 }  // namespace lockstep::trainer

@@ -62,16 +62,12 @@ class OneBitAdam final : public FlatOptimizer {
   std::int64_t exact_steps_;
 };
 
-std::unique_ptr<Optimizer> make_onebit_adam(const Options& options, const SlotLayout& layout, Device device) {
-  return std::make_unique<OneBitAdam>(options, layout, device);
-}
-
 }  // namespace
 
 const OptimizerRegistry::Row kOneBitAdam{"onebit_adam",
                                          "Adam with a frozen second moment; needs compress.name onebit_adam",
                                          kOnebitAdamSettings,
-                                         make_onebit_adam,
+                                         OptimizerRegistry::construct<OneBitAdam>,
                                          nullptr,
                                          {.state_kind = "adam", .scope = UpdateScope::element}};
 

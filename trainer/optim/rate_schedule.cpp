@@ -115,26 +115,19 @@ class WarmupStableDecay final : public RateShape {
 
 using Row = Registry<RateShape>::Row;
 const Row kShapeRows[] = {
-    {"constant",
-     "constant learning rate after warm-up",
-     {},
-     [](const Options&) -> std::unique_ptr<RateShape> { return std::make_unique<Constant>(); }},
+    {"constant", "constant learning rate after warm-up", {}, Registry<RateShape>::construct<Constant>},
     {"step", "multiply the learning rate by a factor at given milestones (MultiStepLR)", kStepSettings,
-     [](const Options& options) -> std::unique_ptr<RateShape> { return std::make_unique<Steps>(options); }},
+     Registry<RateShape>::construct<Steps>},
     {"cosine", "cosine annealing to the final learning rate (Loshchilov & Hutter, 2017)", kCosineSettings,
-     [](const Options& options) -> std::unique_ptr<RateShape> { return std::make_unique<Cosine>(options); }},
+     Registry<RateShape>::construct<Cosine>},
     {"linear", "linear decay to the final learning rate", kLinearSettings,
-     [](const Options& options) -> std::unique_ptr<RateShape> { return std::make_unique<Linear>(options); }},
+     Registry<RateShape>::construct<Linear>},
     {"wsd", "warmup-stable-decay (trapezoidal): constant learning rate, then linear decay at the end",
-     kWsdSettings,
-     [](const Options& options) -> std::unique_ptr<RateShape> {
-       return std::make_unique<WarmupStableDecay>(options);
-     }},
+     kWsdSettings, Registry<RateShape>::construct<WarmupStableDecay>},
     {"plateau",
      "reduce the learning rate when the metric of eval.best stops improving (ReduceLROnPlateau); evaluates "
      "after every epoch unless an interval is set",
-     plateau_settings(),
-     [](const Options&) -> std::unique_ptr<RateShape> { return std::make_unique<Constant>(); }},
+     plateau_settings(), Registry<RateShape>::construct<Constant>},
 };
 
 double scaled(const Options& settings, std::int64_t global_batch) {

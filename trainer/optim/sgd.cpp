@@ -43,15 +43,11 @@ class Sgd final : public FlatOptimizer {
   SgdRule rule_;
 };
 
-std::unique_ptr<Optimizer> make_sgd(const Options& options, const SlotLayout& layout, Device device) {
-  return std::make_unique<Sgd>(options, layout, device);
-}
-
 }  // namespace
 
 const OptimizerRegistry::Row kSgd{
     "sgd",        "stochastic gradient descent with optional (Nesterov) momentum",
-    kSgdSettings, make_sgd,
+    kSgdSettings, OptimizerRegistry::construct<Sgd>,
     nullptr,      {.state_kind = "sgd", .restarts_from = "lars", .scope = UpdateScope::element}};
 
 }  // namespace lockstep::trainer
