@@ -68,7 +68,8 @@ class Cnn final : public Model {
 
 }  // namespace
 
-std::span<const Setting> cnn_settings() noexcept { return kCnnSettings; }
-std::unique_ptr<Model> make_cnn(const Options& options) { return std::make_unique<Cnn>(options); }
+const Registry<Model>::Row kCnnModelRow{
+    "cnn", "small convolutional network for signals, images and volumes: convolutions, batch norm, pooling",
+    kCnnSettings, Registry<Model>::construct<Cnn>};
 
 }  // namespace lockstep::models

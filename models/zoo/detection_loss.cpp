@@ -46,9 +46,8 @@ class DetectionLossChoice final : public LossChoice {
 
 }  // namespace
 
-std::span<const Setting> detection_settings() noexcept { return kDetectionSettings; }
-std::unique_ptr<LossChoice> make_detection(const Options& options) {
-  return std::make_unique<DetectionLossChoice>(options);
-}
+const Registry<LossChoice>::Row kDetectionLossRow{
+    "detection", "box, objectness and class losses of a detector, with reconstruction and pseudo-labels",
+    kDetectionSettings, Registry<LossChoice>::construct<DetectionLossChoice>};
 
 }  // namespace lockstep::models

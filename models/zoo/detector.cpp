@@ -197,7 +197,8 @@ class Detector final : public Model {
 
 }  // namespace
 
-std::span<const Setting> detector_settings() noexcept { return kDetectorSettings; }
-std::unique_ptr<Model> make_detector(const Options& options) { return std::make_unique<Detector>(options); }
+const Registry<Model>::Row kDetectorModelRow{
+    "detector", "single-stage box detector, from small to the 66.5 M parameters of Racah et al.",
+    kDetectorSettings, Registry<Model>::construct<Detector>};
 
 }  // namespace lockstep::models

@@ -208,7 +208,7 @@ class Gpt2 final : public Model {
 
 }  // namespace
 
-std::span<const Setting> gpt2_settings() noexcept { return kGpt2Settings; }
-std::unique_ptr<Model> make_gpt2(const Options& options) { return std::make_unique<Gpt2>(options); }
+const Registry<Model>::Row kGpt2ModelRow{"gpt2", "decoder-only transformer: GPT-2, 124M to 1558M or any size",
+                                         kGpt2Settings, Registry<Model>::construct<Gpt2>};
 
 }  // namespace lockstep::models

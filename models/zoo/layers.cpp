@@ -320,7 +320,8 @@ class Layers final : public Model {
 
 }  // namespace
 
-std::span<const Setting> layers_settings() noexcept { return kLayersSettings; }
-std::unique_ptr<Model> make_layers(const Options& options) { return std::make_unique<Layers>(options); }
+const Registry<Model>::Row kLayersModelRow{
+    "layers", "custom sequential model, defined as a list of layers in the config", kLayersSettings,
+    Registry<Model>::construct<Layers>};
 
 }  // namespace lockstep::models

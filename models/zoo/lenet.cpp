@@ -35,7 +35,7 @@ class LeNet final : public Model {
 
 }  // namespace
 
-std::span<const Setting> lenet_settings() noexcept { return {}; }
-std::unique_ptr<Model> make_lenet(const Options&) { return std::make_unique<LeNet>(); }
+const Registry<Model>::Row kLenetModelRow{
+    "lenet", "LeNet-5: two 5x5 convolutions and three linear layers", {}, Registry<Model>::construct<LeNet>};
 
 }  // namespace lockstep::models

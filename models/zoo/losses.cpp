@@ -52,23 +52,38 @@ std::vector<float> checked_class_weights(const Options& options) {
 
 }  // namespace
 
-std::span<const Setting> softmax_cross_entropy_settings() noexcept { return kCrossEntropySettings; }
-std::unique_ptr<LossChoice> make_softmax_cross_entropy(const Options& options) {
-  return std::make_unique<Fixed>(
-      SoftmaxCrossEntropy{.label_smoothing = static_cast<float>(options.real("label_smoothing")),
-                          .ignore_index = options.integer("ignore_index"),
-                          .class_weights = checked_class_weights(options)});
-}
+const Registry<LossChoice>::Row kSoftmaxCrossEntropyLossRow{
+    "softmax_cross_entropy",
+    "cross-entropy for classification, language modelling and segmentation",
+    kCrossEntropySettings,
+    [](const Options& options) -> std::unique_ptr<LossChoice> {
+      return std::make_unique<Fixed>(
+          SoftmaxCrossEntropy{.label_smoothing = static_cast<float>(options.real("label_smoothing")),
+                              .ignore_index = options.integer("ignore_index"),
+                              .class_weights = checked_class_weights(options)});
+    },
+    nullptr,
+    {.class_labels = true}};
 
-std::unique_ptr<LossChoice> make_binary_cross_entropy(const Options&) {
-  return std::make_unique<Fixed>(BinaryCrossEntropy{});
-}
+const Registry<LossChoice>::Row kBinaryCrossEntropyLossRow{
+    "binary_cross_entropy",
+    "binary cross-entropy on logits, for multi-label classification and overlapping masks",
+    {},
+    [](const Options&) -> std::unique_ptr<LossChoice> {
+      return std::make_unique<Fixed>(BinaryCrossEntropy{});
+    },
+    nullptr,
+    {.multi_label = true}};
 
-std::unique_ptr<LossChoice> make_mse(const Options&) { return std::make_unique<Fixed>(MeanSquaredError{}); }
+const Registry<LossChoice>::Row kMseLossRow{
+    "mse", "mean squared error, for regression", {}, [](const Options&) -> std::unique_ptr<LossChoice> {
+      return std::make_unique<Fixed>(MeanSquaredError{});
+    }};
 
-std::span<const Setting> smooth_l1_settings() noexcept { return kSmoothL1Settings; }
-std::unique_ptr<LossChoice> make_smooth_l1(const Options& options) {
-  return std::make_unique<Fixed>(SmoothL1{.beta = static_cast<float>(options.real("beta"))});
-}
+const Registry<LossChoice>::Row kSmoothL1LossRow{
+    "smooth_l1", "smooth L1 (Huber-style) loss, for regression with outliers", kSmoothL1Settings,
+    [](const Options& options) -> std::unique_ptr<LossChoice> {
+      return std::make_unique<Fixed>(SmoothL1{.beta = static_cast<float>(options.real("beta"))});
+    }};
 
 }  // namespace lockstep::models

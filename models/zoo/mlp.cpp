@@ -51,7 +51,8 @@ class Mlp final : public Model {
 
 }  // namespace
 
-std::span<const Setting> mlp_settings() noexcept { return kMlpSettings; }
-std::unique_ptr<Model> make_mlp(const Options& options) { return std::make_unique<Mlp>(options); }
+const Registry<Model>::Row kMlpModelRow{"mlp",
+                                        "multilayer perceptron: linear layers with ReLU on flattened inputs",
+                                        kMlpSettings, Registry<Model>::construct<Mlp>};
 
 }  // namespace lockstep::models

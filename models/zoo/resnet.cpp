@@ -158,7 +158,8 @@ class ResNet final : public Model {
 
 }  // namespace
 
-std::span<const Setting> resnet_settings() noexcept { return kResnetSettings; }
-std::unique_ptr<Model> make_resnet(const Options& options) { return std::make_unique<ResNet>(options); }
+const Registry<Model>::Row kResnetModelRow{
+    "resnet", "residual networks for CIFAR (20 ... 110) and ImageNet (18 ... 152)", kResnetSettings,
+    Registry<Model>::construct<ResNet>};
 
 }  // namespace lockstep::models

@@ -134,7 +134,8 @@ class UNet final : public Model {
 
 }  // namespace
 
-std::span<const Setting> unet_settings() noexcept { return kUnetSettings; }
-std::unique_ptr<Model> make_unet(const Options& options) { return std::make_unique<UNet>(options); }
+const Registry<Model>::Row kUnetModelRow{"unet",
+                                         "U-Net for per-pixel regression, super-resolution and segmentation",
+                                         kUnetSettings, Registry<Model>::construct<UNet>};
 
 }  // namespace lockstep::models

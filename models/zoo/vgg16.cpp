@@ -93,7 +93,7 @@ class Vgg16 final : public Model {
 
 }  // namespace
 
-std::span<const Setting> vgg16_settings() noexcept { return kVgg16Settings; }
-std::unique_ptr<Model> make_vgg16(const Options& options) { return std::make_unique<Vgg16>(options); }
+const Registry<Model>::Row kVgg16ModelRow{"vgg16", "VGG-16, with or without batch norm: 138 M parameters",
+                                          kVgg16Settings, Registry<Model>::construct<Vgg16>};
 
 }  // namespace lockstep::models
