@@ -14,6 +14,12 @@
 
 namespace lockstep::models::reference {
 
+/// The value and the derivative of a scalar function at one point.
+template <class T>
+struct Tangent {
+  T value, slope;
+};
+
 template <class T>
 class ReferenceKernel : public Kernel {
  public:

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <functional>
 
 #include "core/error.h"
 #include "models/ops/reference/kernel_base.h"
@@ -126,16 +127,35 @@ class CrossEntropyKernel final : public LossKernel<T> {
   std::int64_t classes_ = 0, stride_ = 1;
 };
 
-/// The mean of f(prediction, target) over a sample's elements with a target; NaN marks those without.
 template <class T>
-class FieldLossKernel : public LossKernel<T> {
- public:
-  explicit FieldLossKernel(const KernelRequest& request)
-      : LossKernel<T>(request), elements_(this->shape().count() / this->shape()[0]) {}
+Tangent<T> element_loss(const MeanSquaredError&, T x, T target) {
+  return {(x - target) * (x - target), 2 * (x - target)};
+}
 
- protected:
-  [[nodiscard]] virtual T value(T x, T target) const = 0;
-  [[nodiscard]] virtual T slope(T x, T target) const = 0;
+/// d^2 / (2 beta) near zero, |d| - beta / 2 outside (Girshick 2015).
+template <class T>
+Tangent<T> element_loss(const SmoothL1& op, T x, T target) {
+  const T beta = static_cast<T>(op.beta), size = std::abs(x - target);
+  return {size < beta ? size * size / (2 * beta) : size - beta / 2,
+          std::clamp((x - target) / beta, T{-1}, T{1})};
+}
+
+/// -t log sigmoid(x) - (1 - t) log sigmoid(-x), in a form that cannot overflow.
+template <class T>
+Tangent<T> element_loss(const BinaryCrossEntropy&, T x, T target) {
+  return {std::max(x, T{0}) - x * target + std::log1p(std::exp(-std::abs(x))),
+          1 / (1 + std::exp(-x)) - target};
+}
+
+/// The mean of element_loss() over a sample's elements with a target; NaN marks those without.
+template <class T>
+class FieldLossKernel final : public LossKernel<T> {
+ public:
+  template <class Op>
+  FieldLossKernel(const Op& op, const KernelRequest& request)
+      : LossKernel<T>(request),
+        at_([op](T x, T target) { return element_loss(op, x, target); }),
+        elements_(this->shape().count() / this->shape()[0]) {}
 
  private:
   [[nodiscard]] bool has_target(std::int64_t i) const { return !std::isnan(this->x(1)[i]); }
@@ -150,68 +170,26 @@ class FieldLossKernel : public LossKernel<T> {
     if (count == 0) return static_cast<T>(kIgnoredRow);
     T sum = 0;
     for (std::int64_t i = row * elements_; i < (row + 1) * elements_; ++i)
-      if (has_target(i)) sum += value(this->x(0)[i], this->x(1)[i]);
+      if (has_target(i)) sum += at_(this->x(0)[i], this->x(1)[i]).value;
     return sum / static_cast<T>(count);
   }
   void row_gradient(std::int64_t row, T share) final {
     const std::int64_t count = targets(row);
     for (std::int64_t i = row * elements_; i < (row + 1) * elements_; ++i) {
-      if (has_target(i)) this->dx()[i] += share * slope(this->x(0)[i], this->x(1)[i]) / static_cast<T>(count);
+      if (has_target(i))
+        this->dx()[i] += share * at_(this->x(0)[i], this->x(1)[i]).slope / static_cast<T>(count);
     }
   }
 
+  std::function<Tangent<T>(T, T)> at_;
   std::int64_t elements_;  ///< of one sample
-};
-
-template <class T>
-class MeanSquaredErrorKernel final : public FieldLossKernel<T> {
- public:
-  MeanSquaredErrorKernel(const MeanSquaredError&, const KernelRequest& request)
-      : FieldLossKernel<T>(request) {}
-
- private:
-  [[nodiscard]] T value(T x, T target) const override { return (x - target) * (x - target); }
-  [[nodiscard]] T slope(T x, T target) const override { return 2 * (x - target); }
-};
-
-/// d^2 / (2 beta) near zero, |d| - beta / 2 outside (Girshick 2015).
-template <class T>
-class SmoothL1Kernel final : public FieldLossKernel<T> {
- public:
-  SmoothL1Kernel(const SmoothL1& op, const KernelRequest& request)
-      : FieldLossKernel<T>(request), beta_(static_cast<T>(op.beta)) {}
-
- private:
-  [[nodiscard]] T value(T x, T target) const override {
-    const T size = std::abs(x - target);
-    return size < beta_ ? size * size / (2 * beta_) : size - beta_ / 2;
-  }
-  [[nodiscard]] T slope(T x, T target) const override {
-    return std::clamp((x - target) / beta_, T{-1}, T{1});
-  }
-
-  T beta_;
-};
-
-/// -t log sigmoid(x) - (1 - t) log sigmoid(-x), in a form that cannot overflow.
-template <class T>
-class BinaryCrossEntropyKernel final : public FieldLossKernel<T> {
- public:
-  BinaryCrossEntropyKernel(const BinaryCrossEntropy&, const KernelRequest& request)
-      : FieldLossKernel<T>(request) {}
-
- private:
-  [[nodiscard]] T value(T x, T target) const override {
-    return std::max(x, T{0}) - x * target + std::log1p(std::exp(-std::abs(x)));
-  }
-  [[nodiscard]] T slope(T x, T target) const override { return 1 / (1 + std::exp(-x)) - target; }
 };
 
 }  // namespace
 
 LOCKSTEP_REFERENCE_KERNEL(SoftmaxCrossEntropy, CrossEntropyKernel);
-LOCKSTEP_REFERENCE_KERNEL(MeanSquaredError, MeanSquaredErrorKernel);
-LOCKSTEP_REFERENCE_KERNEL(SmoothL1, SmoothL1Kernel);
-LOCKSTEP_REFERENCE_KERNEL(BinaryCrossEntropy, BinaryCrossEntropyKernel);
+LOCKSTEP_REFERENCE_KERNEL(MeanSquaredError, FieldLossKernel);
+LOCKSTEP_REFERENCE_KERNEL(SmoothL1, FieldLossKernel);
+LOCKSTEP_REFERENCE_KERNEL(BinaryCrossEntropy, FieldLossKernel);
 
 }  // namespace lockstep::models::reference
