@@ -19,13 +19,10 @@ class ReferenceBackend final : public Backend {
 
   [[nodiscard]] std::unique_ptr<Kernel> make(const KernelRequest& request) override {
     if (!request.fused.empty()) return nullptr;
-    if (const auto* norm = std::get_if<BatchNorm>(&request.node->spec)) {
-      return reference::make_batch_norm<T>(*norm, request, options_);
-    }
     return std::visit(
         [&](const auto& op) -> std::unique_ptr<Kernel> {
           if constexpr (std::is_same_v<std::decay_t<decltype(op)>, BatchNorm>) {
-            return nullptr;
+            return reference::make_batch_norm<T>(op, request, options_);
           } else {
             return reference::make<T>(op, request);
           }

@@ -75,66 +75,47 @@ class ConvKernel final : public ReferenceKernel<T> {
  public:
   ConvKernel(const Conv2d& op, const KernelRequest& request)
       : ReferenceKernel<T>(request), geometry_(op, this->shape(), this->output_shape()), bias_(op.bias) {}
+  ConvKernel(const ConvTranspose2d& op, const KernelRequest& request)
+      : ReferenceKernel<T>(request),
+        geometry_(op, this->output_shape(), this->shape()),
+        bias_(op.bias),
+        transposed_(true) {}
   [[nodiscard]] bool backward_needs_output() const override { return false; }
 
  private:
+  /// Calls tap(element of y, element of x, weight).
+  template <class Tap>
+  void for_each_own_tap(Tap tap) const {
+    if (!transposed_) return for_each_tap(geometry_, tap);
+    for_each_tap(geometry_, [=](auto out, auto in, auto weight) { tap(in, out, weight); });
+  }
   void compute() override {
     const T *x = this->x(), *w = this->parameter(0);
     T* y = this->y();
-    for_each_channel(geometry_.out,
+    for_each_channel(this->output_shape(),
                      [&](auto i, auto channel) { y[i] = bias_ ? this->parameter(1)[channel] : T{0}; });
-    for_each_tap(geometry_, [=](auto out, auto in, auto weight) { y[out] += w[weight] * x[in]; });
+    for_each_own_tap([=](auto out, auto in, auto weight) { y[out] += w[weight] * x[in]; });
   }
   void differentiate() override {
     const T *x = this->x(), *w = this->parameter(0), *dy = this->dy();
     T *dx = this->dx(), *dw = this->parameter_gradient(0);
-    for_each_tap(geometry_, [=](auto out, auto in, auto weight) {
+    for_each_own_tap([=](auto out, auto in, auto weight) {
       dx[in] += w[weight] * dy[out];
       dw[weight] += x[in] * dy[out];
     });
     if (!bias_) return;
     T* db = this->parameter_gradient(1);
-    for_each_channel(geometry_.out, [&](auto i, auto channel) { db[channel] += dy[i]; });
+    for_each_channel(this->output_shape(), [&](auto i, auto channel) { db[channel] += dy[i]; });
   }
 
   Geometry geometry_;
   bool bias_;
-};
-
-template <class T>
-class ConvTransposeKernel final : public ReferenceKernel<T> {
- public:
-  ConvTransposeKernel(const ConvTranspose2d& op, const KernelRequest& request)
-      : ReferenceKernel<T>(request), adjoint_(op, this->output_shape(), this->shape()), bias_(op.bias) {}
-  [[nodiscard]] bool backward_needs_output() const override { return false; }
-
- private:
-  void compute() override {
-    const T *x = this->x(), *w = this->parameter(0);
-    T* y = this->y();
-    for_each_channel(adjoint_.in,
-                     [&](auto i, auto channel) { y[i] = bias_ ? this->parameter(1)[channel] : T{0}; });
-    for_each_tap(adjoint_, [=](auto out, auto in, auto weight) { y[in] += w[weight] * x[out]; });
-  }
-  void differentiate() override {
-    const T *x = this->x(), *w = this->parameter(0), *dy = this->dy();
-    T *dx = this->dx(), *dw = this->parameter_gradient(0);
-    for_each_tap(adjoint_, [=](auto out, auto in, auto weight) {
-      dx[out] += w[weight] * dy[in];
-      dw[weight] += x[out] * dy[in];
-    });
-    if (!bias_) return;
-    T* db = this->parameter_gradient(1);
-    for_each_channel(adjoint_.in, [&](auto i, auto channel) { db[channel] += dy[i]; });
-  }
-
-  Geometry adjoint_;  ///< `in` is our output, `out` our input
-  bool bias_;
+  bool transposed_ = false;
 };
 
 }  // namespace
 
 LOCKSTEP_REFERENCE_KERNEL(Conv2d, ConvKernel);
-LOCKSTEP_REFERENCE_KERNEL(ConvTranspose2d, ConvTransposeKernel);
+LOCKSTEP_REFERENCE_KERNEL(ConvTranspose2d, ConvKernel);
 
 }  // namespace lockstep::models::reference
