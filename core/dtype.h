@@ -42,41 +42,24 @@ struct F16 {
   explicit operator float() const noexcept;
 };
 
+/// The dtype of elements of type T. Other types than those below do not compile.
 template <class T>
-struct DtypeOf;
+inline constexpr Dtype dtype_of = T::kHasNoDtype;
 template <>
-struct DtypeOf<double> {
-  static constexpr Dtype value = Dtype::f64;
-};
+inline constexpr Dtype dtype_of<double> = Dtype::f64;
 template <>
-struct DtypeOf<float> {
-  static constexpr Dtype value = Dtype::f32;
-};
+inline constexpr Dtype dtype_of<float> = Dtype::f32;
 template <>
-struct DtypeOf<Bf16> {
-  static constexpr Dtype value = Dtype::bf16;
-};
+inline constexpr Dtype dtype_of<Bf16> = Dtype::bf16;
 template <>
-struct DtypeOf<F16> {
-  static constexpr Dtype value = Dtype::f16;
-};
+inline constexpr Dtype dtype_of<F16> = Dtype::f16;
 template <>
-struct DtypeOf<std::int64_t> {
-  static constexpr Dtype value = Dtype::i64;
-};
+inline constexpr Dtype dtype_of<std::int64_t> = Dtype::i64;
 template <>
-struct DtypeOf<std::int32_t> {
-  static constexpr Dtype value = Dtype::i32;
-};
+inline constexpr Dtype dtype_of<std::int32_t> = Dtype::i32;
 template <>
-struct DtypeOf<std::uint16_t> {
-  static constexpr Dtype value = Dtype::u16;
-};
+inline constexpr Dtype dtype_of<std::uint16_t> = Dtype::u16;
 template <>
-struct DtypeOf<std::uint8_t> {
-  static constexpr Dtype value = Dtype::u8;
-};
-template <class T>
-inline constexpr Dtype dtype_of = DtypeOf<T>::value;
+inline constexpr Dtype dtype_of<std::uint8_t> = Dtype::u8;
 
 }  // namespace lockstep
