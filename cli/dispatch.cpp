@@ -28,6 +28,7 @@
 #include "core/excerpt.h"
 #include "core/system/hydra.h"
 #include "core/system/output.h"
+#include "core/text.h"
 #include "launch/container.h"
 #include "launch/ranks/job_rank.h"
 #include "launch/ranks/wrapper.h"
@@ -95,13 +96,11 @@ void print_overview() {
   for (const Command* command : kCommands) {
     std::printf("  %-10s %s\n", std::string(command->name).c_str(), std::string(command->summary).c_str());
   }
-  std::string recipes;
-  for (const std::string& name : recipe_names()) recipes += (recipes.empty() ? "" : ", ") + name;
   std::printf(
       "\nbundled configs: %s\n\n"
       "Run `lockstep COMMAND --help` for options and `lockstep --version` for build details.\n"
       "To get started, run `lockstep train quickstart -n 2`.\n",
-      recipes.c_str());
+      join_texts(recipe_names(), ", ").c_str());
 }
 
 /// An error that every rank meets alike (a bad config) is printed once: rank 0 prints at once and ends the

@@ -2,6 +2,7 @@
 #include "tools/forecast/forecast.h"
 #include "core/json_text.h"
 #include "core/system/input_file.h"
+#include "core/text.h"
 
 #include <algorithm>
 #include <cmath>
@@ -95,13 +96,11 @@ Options checked(const cxxopts::ParseResult& words) {
 /// "3x224x224"
 Shape shape_called(const std::string& text) {
   std::vector<std::int64_t> extents;
-  for (std::size_t from = 0; from < text.size();) {
-    const std::size_t end = std::min(text.find('x', from), text.size());
-    const std::optional<std::int64_t> extent = read_integer(text.substr(from, end - from));
-    if (!extent || *extent < 1 || end + 1 == text.size())
+  for (const std::string& item : list_items(text, 'x')) {
+    const std::optional<std::int64_t> extent = read_integer(item);
+    if (!extent || *extent < 1 || text.ends_with('x'))
       throw Error(Fault::config, "'" + text + "' is not a valid sample shape", "use the form 3x224x224");
     extents.push_back(*extent);
-    from = end + 1;
   }
   return Shape(extents);
 }

@@ -1,14 +1,11 @@
 #include "core/shape.h"
 
+#include "core/text.h"
+
 namespace lockstep {
 
 std::string Shape::text() const {
-  std::string text = "[";
-  for (const std::int64_t extent : extents_) {
-    if (text.size() > 1) text += ", ";
-    text += std::to_string(extent);
-  }
-  return text + "]";
+  return "[" + join_texts(extents_, ", ", [](std::int64_t extent) { return std::to_string(extent); }) + "]";
 }
 
 }  // namespace lockstep

@@ -12,7 +12,6 @@
 #include <iterator>
 #include <memory>
 #include <regex>
-#include <sstream>
 
 #include "core/error.h"
 #include "core/system/host_name.h"
@@ -20,6 +19,7 @@
 #include "core/system/launcher.h"
 #include "core/system/path_text.h"
 #include "core/system/subprocess.h"
+#include "core/text.h"
 #include "launch/shell_text.h"
 
 namespace lockstep::launch {
@@ -219,8 +219,7 @@ void exec_deferred(const std::string& program, const std::vector<std::string>& a
     if (each->starts_with("command=")) container.command = value;
     if (each->starts_with("python=")) container.python = value;
     if (each->starts_with("path=")) container.paths.push_back(value);
-    std::istringstream list(each->starts_with("mounts=") ? value : "");
-    for (std::string mount; std::getline(list, mount, ',');)
+    for (const std::string& mount : list_items(each->starts_with("mounts=") ? value : ""))
       if (!mount.empty()) container.mounts.push_back(mount);
   }
   exec_in_container(container, program, {separator + 1, arguments.end()});

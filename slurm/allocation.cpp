@@ -2,13 +2,12 @@
 
 #include <algorithm>
 #include <cctype>
-#include <charconv>
 #include <cstdint>
 #include <limits>
-#include <sstream>
 
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "core/text.h"
 #include "launch/shell_text.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/site.h"
@@ -18,9 +17,8 @@ namespace {
 
 /// The count that `text` holds, else `fallback`: sbatch itself reports malformed values.
 int count_in(const std::string& text, int fallback) {
-  int count = 0;
-  const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), count);
-  return error == std::errc() && end == text.data() + text.size() && count >= 0 ? count : fallback;
+  const int count = parse_number<int>(text).value_or(-1);
+  return count >= 0 ? count : fallback;
 }
 
 int saturated(std::int64_t count) {
@@ -32,8 +30,7 @@ int per_node(std::int64_t total, std::int64_t nodes) { return saturated((total +
 /// The GPUs in a list such as "4", "a100:2,v100:1" or, for --gres, "gpu:a100:4,nvme:1".
 std::int64_t gpus_in(const Job& job, const std::string& option) {
   std::int64_t gpus = 0;
-  std::istringstream items(effective_value(job, option));
-  for (std::string item; std::getline(items, item, ',');)
+  for (const std::string& item : list_items(effective_value(job, option)))
     if (option != "gres" || item == "gpu" || item.starts_with("gpu:"))
       gpus += count_in(item.substr(item.rfind(':') + 1), 1);
   return saturated(gpus);
@@ -118,8 +115,7 @@ void translate_gpus_per_task(Job& job) {
   if (!value) return;
   const std::int64_t ranks = allocation_of(job).ranks_per_node;
   std::string request;
-  std::istringstream items(*value);
-  for (std::string item; std::getline(items, item, ',');) {
+  for (const std::string& item : list_items(*value)) {
     const std::size_t count_at = item.rfind(':') + 1;
     const int count = count_in(item.substr(count_at), 0);
     if (count == 0)

@@ -10,6 +10,7 @@
 #include <string_view>
 #include <utility>
 
+#include "core/text.h"
 #include "launch/shell_text.h"
 
 namespace lockstep::slurm {
@@ -66,8 +67,7 @@ std::string resource_of(const std::string& option) {
 /// Slurm keeps only the last --exclude, so its nodes move from `options` into the list that is returned.
 /// A file of nodes cannot be merged.
 std::string merge_excluded(const Job& job, std::vector<std::string>& options) {
-  std::string nodes;
-  for (const std::string& node : job.exclude) nodes += (nodes.empty() ? "" : ",") + node;
+  std::string nodes = join_texts(job.exclude, ",");
   const auto theirs = sbatch_value(options, "exclude");
   if (nodes.empty() || !theirs || theirs->find('/') != std::string::npos) return nodes;
   std::erase_if(options, [](const std::string& option) { return sbatch_name(option) == "exclude"; });

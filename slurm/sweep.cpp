@@ -9,6 +9,7 @@
 #include "core/excerpt.h"
 #include "core/hash.h"
 #include "core/system/input_file.h"
+#include "core/text.h"
 #include "trainer/files/run_file_names.h"
 
 namespace lockstep::slurm {
@@ -55,8 +56,7 @@ std::vector<std::string> values_of(const std::string& list, SweepValues kind) {
 /// Different values must never share a directory, not even in a later sweep.
 std::string with_hash_if_lossy(const std::string& name, const std::vector<std::string>& settings) {
   constexpr std::size_t kDigits = 8;
-  std::string exact;
-  for (const std::string& setting : settings) exact += (exact.empty() ? "" : ",") + setting;
+  const std::string exact = join_texts(settings, ",");
   const auto separators = std::ranges::count(name, ',') + std::ranges::count(name, '=');
   if (name == exact && name.size() <= kLongestFolder && std::cmp_equal(separators + 1, 2 * settings.size()))
     return name;
@@ -70,9 +70,7 @@ std::string with_hash_if_lossy(const std::string& name, const std::vector<std::s
 void name_folders(std::vector<SweepTask>& tasks, SweepValues kind) {
   std::set<std::string> taken;
   for (std::size_t number = 0; number < tasks.size(); ++number) {
-    std::string name;
-    for (const std::string& setting : tasks[number].settings)
-      name += (name.empty() ? "" : ",") + folder_name(setting);
+    std::string name = join_texts(tasks[number].settings, ",", folder_name);
     if (kind == SweepValues::arguments) {
       name = with_hash_if_lossy(name, tasks[number].settings);
       std::ranges::replace(name, '=', '-');

@@ -1,7 +1,6 @@
 #include "comm/failure/mpi_heartbeat.h"
 
 #include <algorithm>
-#include <charconv>
 #include <cstdlib>
 #include <random>
 #include <string_view>
@@ -14,6 +13,7 @@
 #include "comm/failure/mpi_watch.h"
 #include "core/system/host_clock.h"
 #include "core/system/host_name.h"
+#include "core/text.h"
 
 namespace lockstep::comm {
 
@@ -27,9 +27,7 @@ constexpr int kProbesPerTimeout = 5;
 int heartbeat_timeout_s() {
   const char* value = std::getenv("LOCKSTEP_HEARTBEAT_TIMEOUT");
   if (value == nullptr || *value == '\0') return kHeartbeatDefault_s;
-  const std::string_view text = value;
-  int seconds = -1;
-  if (std::from_chars(value, value + text.size(), seconds).ptr != value + text.size()) return -1;
+  const int seconds = parse_number<int>(value).value_or(-1);
   return seconds == 0 || (seconds >= kHeartbeatLeast_s && seconds <= kHeartbeatMost_s) ? seconds : -1;
 }
 

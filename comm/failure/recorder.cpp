@@ -11,6 +11,7 @@
 #include "comm/flight_records.h"
 #include "core/dtype.h"
 #include "core/system/host_name.h"
+#include "core/text.h"
 
 namespace lockstep::comm {
 
@@ -115,11 +116,10 @@ std::string record_text(int rank, const std::vector<Call>& calls, const std::vec
                                  rank, quoted(this_host()), getpid(), clock.at(now_ns()));
   for (const Call& call : calls) text += line_of(call, clock);
   for (const ThreadStack& stack : stacks) {
-    std::string frames;
-    for (const std::string& frame : stack.frames) frames += (frames.empty() ? "" : ",") + quoted(frame);
     text += fmt::format(R"({{"event":"thread","name":{},"state":"{}","stack":[{}]}})"
                         "\n",
-                        quoted(stack.name), stack.waits ? "waiting" : "running", frames);
+                        quoted(stack.name), stack.waits ? "waiting" : "running",
+                        join_texts(stack.frames, ",", quoted));
   }
   return text;
 }

@@ -12,6 +12,7 @@
 #include "core/hash.h"
 #include "core/random.h"
 #include "core/system/input_file.h"
+#include "core/text.h"
 
 namespace lockstep {
 namespace {
@@ -199,10 +200,8 @@ void Config::require_all(const std::string& origin) const {
   for (const KindSchema& kind : schema_.kinds) {
     const std::string key = kind.kind + ".name";
     if (kind.fallback.empty() && !given_.contains(key)) {
-      std::string names;
-      for (const RowSchema& row : kind.rows) names += (names.empty() ? "" : ", ") + std::string(row.name);
       throw Error(Fault::config, origin + ": no " + kind.kind + " is chosen: '" + key + "' must be given",
-                  "choose one of " + names);
+                  "choose one of " + join_texts(kind.rows, ", ", &RowSchema::name));
     }
     const std::string name = part_name(kind.kind);
     require_given(scope_of(kind, name), row_of(kind, name).settings, given_, origin);

@@ -7,6 +7,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "core/system/path_text.h"
+#include "core/text.h"
 
 namespace lockstep {
 namespace {
@@ -33,18 +34,6 @@ bool has_type(SettingType type, std::string_view text) {
 
 bool is_text(SettingType type) { return type == SettingType::text || type == SettingType::texts; }
 
-std::vector<std::string> split(std::string_view list, char separator) {
-  std::vector<std::string> parts(1);
-  for (const char c : list) {
-    if (c == separator) {
-      parts.emplace_back();
-    } else {
-      parts.back() += c;
-    }
-  }
-  return parts;
-}
-
 bool is_range(std::string_view choices) { return choices.starts_with('[') || choices.starts_with('('); }
 
 bool is_bound(const std::string& text) { return !text.empty() && text != "inf" && text != "-inf"; }
@@ -64,11 +53,11 @@ double bound(const std::string& text, double unbounded, const Setting& setting) 
 bool allowed(const Setting& setting, double value) {
   const std::string_view range = setting.choices;
   if (!is_range(range)) {
-    const std::vector<std::string> listed = split(range, '|');
+    const std::vector<std::string> listed = split_all(range, '|');
     return std::any_of(listed.begin(), listed.end(),
                        [&](const std::string& each) { return read_real(each) == value; });
   }
-  const std::vector<std::string> ends = split(range.substr(1, range.size() - 2), ',');
+  const std::vector<std::string> ends = split_all(range.substr(1, range.size() - 2), ',');
   const double infinity = std::numeric_limits<double>::infinity();
   const double low = bound(ends.front(), -infinity, setting);
   const double high = bound(ends.back(), infinity, setting);
@@ -102,12 +91,12 @@ std::string cure_of(const Setting& setting, const std::string& word, const std::
   if (is_list(setting.type) && word.find(',') != std::string::npos)
     return "write multiple values as a list, quoted for the shell: '" + full_key + "=[" + excerpt(word) +
            "]'";
-  const std::string near = nearest(word, split(setting.choices, '|'));
+  const std::string near = nearest(word, split_all(setting.choices, '|'));
   return near.empty() ? value_hint(setting, full_key) : "did you mean '" + near + "'?";
 }
 
 void check_words(const Setting& setting, const Given& given, const std::string& full_key) {
-  const std::vector<std::string> choices = split(setting.choices, '|');
+  const std::vector<std::string> choices = split_all(setting.choices, '|');
   for (const std::string& word : words_of(setting, given.value)) {
     if (std::ranges::find(choices, boolean_choice(setting.choices, word)) != choices.end()) continue;
     throw Error(Fault::config,
@@ -119,7 +108,7 @@ void check_words(const Setting& setting, const Given& given, const std::string& 
 
 /// "[1,64]" gives " from 1 to 64", "(0,1]" gives " > 0 and <= 1"; empty when there is no bound.
 std::string range_text(std::string_view range) {
-  const std::vector<std::string> ends = split(range.substr(1, range.size() - 2), ',');
+  const std::vector<std::string> ends = split_all(range.substr(1, range.size() - 2), ',');
   const std::string& low = ends.front();
   const std::string& high = ends.back();
   const bool includes_low = range.front() == '[', includes_high = range.back() == ']';
@@ -135,9 +124,7 @@ std::string accepted_values(const Setting& setting) {
   if (setting.choices.empty()) return type_words(setting.type);
   if (setting.choices == kPath) return list ? "a list of paths" : "a path";
   if (is_range(setting.choices)) return type_words(setting.type) + range_text(setting.choices);
-  std::string names;
-  for (const std::string& name : split(setting.choices, '|')) names += (names.empty() ? "" : ", ") + name;
-  return (list ? "a list with any of " : "one of ") + names;
+  return (list ? "a list with any of " : "one of ") + join_texts(split_all(setting.choices, '|'), ", ");
 }
 
 }  // namespace

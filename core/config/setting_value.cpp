@@ -1,7 +1,6 @@
 #include "core/config/setting_value.h"
 
 #include <array>
-#include <charconv>
 #include <cmath>
 #include <cstdio>
 #include <limits>
@@ -12,6 +11,7 @@
 #include "core/config/boolean.h"
 #include "core/config/yaml_text.h"
 #include "core/error.h"
+#include "core/text.h"
 
 namespace lockstep {
 namespace {
@@ -22,10 +22,7 @@ constexpr double kExactIntegers = 9007199254740992.0;
 template <class T>
 std::optional<T> number(std::string_view text) {
   if (text.starts_with('+') && !text.starts_with("+-")) text.remove_prefix(1);  // from_chars takes no plus
-  T value{};
-  const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), value);
-  if (error != std::errc{} || end != text.data() + text.size()) return std::nullopt;
-  return value;
+  return parse_number<T>(text);
 }
 
 std::optional<bool> as_boolean(const YamlScalar& scalar) {
@@ -143,10 +140,8 @@ std::string fallback_text(const Setting& setting) {
 }
 
 std::string canonical_text(SettingType type, std::string_view text) {
-  YamlValue value = parsed(text);
-  std::string canonical;
-  for (const YamlScalar& item : value.items)
-    canonical += (canonical.empty() ? "" : ", ") + canonical_scalar(type, item);
+  const std::string canonical = join_texts(
+      parsed(text).items, ", ", [&](const YamlScalar& item) { return canonical_scalar(type, item); });
   return is_list(type) ? "[" + canonical + "]" : canonical;
 }
 

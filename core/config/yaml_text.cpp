@@ -11,6 +11,7 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "core/text.h"
 
 namespace lockstep {
 namespace {
@@ -224,9 +225,7 @@ std::string to_text(const YamlValue& value) {
   if (value.form == YamlForm::null) return "~";
   if (value.form == YamlForm::map) return "{}";
   if (value.form == YamlForm::scalar) return to_text(value.items.front());
-  std::string list;
-  for (const YamlScalar& item : value.items) list += (list.empty() ? "" : ", ") + to_text(item);
-  return "[" + list + "]";
+  return "[" + join_texts(value.items, ", ", [](const YamlScalar& item) { return to_text(item); }) + "]";
 }
 
 std::vector<YamlLeaf> yaml_leaves(const std::string& yaml, const std::string& origin) {

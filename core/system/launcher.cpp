@@ -3,7 +3,6 @@
 #include <unistd.h>
 
 #include <algorithm>
-#include <charconv>
 #include <cstdlib>
 #include <limits>
 #include <span>
@@ -12,6 +11,7 @@
 
 #include "core/error.h"
 #include "core/system/log.h"
+#include "core/text.h"
 
 namespace lockstep {
 
@@ -24,10 +24,7 @@ std::optional<Number> environment_number(const Variables& variable,
   for (const char* name : names) {
     const char* text = variable(name);
     if (text == nullptr) continue;
-    const std::string_view word(text);
-    Number value = 0;
-    const auto [end, error] = std::from_chars(word.data(), word.data() + word.size(), value);
-    if (error == std::errc() && end == word.data() + word.size()) return value;
+    if (const auto value = parse_number<Number>(text)) return value;
   }
   return std::nullopt;
 }

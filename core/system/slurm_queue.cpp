@@ -2,9 +2,9 @@
 
 #include <algorithm>
 #include <array>
-#include <charconv>
 
 #include "core/system/command_output.h"
+#include "core/text.h"
 
 namespace lockstep {
 
@@ -29,12 +29,6 @@ std::string line_after(std::string_view text, std::string_view key) {
   return std::string(text.substr(0, text.find('\n')));
 }
 
-std::optional<std::int64_t> unix_time_in(std::string_view word) {
-  std::int64_t seconds = 0;
-  const auto [rest, error] = std::from_chars(word.data(), word.data() + word.size(), seconds);
-  return error == std::errc() && rest == word.data() + word.size() ? std::optional(seconds) : std::nullopt;
-}
-
 }  // namespace
 
 bool SlurmRecord::over() const {
@@ -51,8 +45,8 @@ SlurmRecord read_slurm_record(std::string_view text) {
   record.reason = word_after(text, "\n   JobState=", " Reason=");
   record.directory = line_after(text, "\n   WorkDir=");
   record.log = line_after(text, "\n   StdOut=");
-  record.start = unix_time_in(word_after(text, "\n   StartTime=", "StartTime="));
-  record.end = unix_time_in(word_after(text, "\n   StartTime=", " EndTime="));
+  record.start = parse_number<std::int64_t>(word_after(text, "\n   StartTime=", "StartTime="));
+  record.end = parse_number<std::int64_t>(word_after(text, "\n   StartTime=", " EndTime="));
   return record;
 }
 

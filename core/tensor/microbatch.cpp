@@ -1,15 +1,15 @@
 #include "core/tensor/microbatch.h"
 
 #include "core/error.h"
+#include "core/text.h"
 
 namespace lockstep {
 
 const BatchTensor& Microbatch::at(std::string_view name) const {
   for (const BatchTensor& tensor : tensors)
     if (tensor.name == name) return tensor;
-  std::string names;
-  for (const BatchTensor& tensor : tensors) names += (names.empty() ? "" : ", ") + tensor.name;
-  throw Error(Fault::config, "the batch has no tensor '" + std::string(name) + "'", "use one of: " + names);
+  throw Error(Fault::config, "the batch has no tensor '" + std::string(name) + "'",
+              "use one of: " + join_texts(tensors, ", ", &BatchTensor::name));
 }
 
 }  // namespace lockstep

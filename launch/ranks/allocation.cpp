@@ -9,6 +9,7 @@
 #include "core/error.h"
 #include "core/system/command_output.h"
 #include "core/system/gpu_inventory.h"
+#include "core/text.h"
 
 namespace lockstep::launch {
 
@@ -22,8 +23,7 @@ int leading_number(const std::string& text) {
 
 std::vector<int> counts_by_node(const std::string& text) {
   std::vector<int> counts;
-  std::istringstream groups(text);
-  for (std::string group; std::getline(groups, group, ',');) {
+  for (const std::string& group : list_items(text)) {
     const std::size_t times = group.find("(x");
     const int nodes = times == std::string::npos ? 1 : leading_number(group.substr(times + 2));
     counts.insert(counts.end(), static_cast<std::size_t>(std::max(nodes, 0)), leading_number(group));
@@ -60,8 +60,7 @@ std::optional<Allocation> read_allocation(const Variables& variable) {
 int count_gpu_resources(const std::string& resources, const std::string& gpu_type) {
   const std::string prefix = gpu_type.empty() ? "gpu:" : "gpu:" + gpu_type + ":";
   int count = 0;
-  std::istringstream entries(resources);
-  for (std::string entry; std::getline(entries, entry, ',');) {
+  for (std::string entry : list_items(resources)) {
     entry = entry.substr(0, entry.find('('));
     if (entry.starts_with(prefix))
       count += static_cast<int>(std::strtol(entry.c_str() + entry.rfind(':') + 1, nullptr, 10));

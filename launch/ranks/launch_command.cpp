@@ -3,17 +3,16 @@
 #include <unistd.h>
 
 #include <algorithm>
-#include <charconv>
 #include <cstdlib>
 #include <functional>
 #include <numeric>
-#include <sstream>
 #include <utility>
 
 #include "comm/transport/processors.h"
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "core/system/gpu_inventory.h"
+#include "core/text.h"
 
 namespace lockstep::launch {
 
@@ -51,9 +50,7 @@ int count_ranks(const std::string& count, const std::function<int()>& gpus, int 
                     ? "allocate GPUs with --gpus-per-node, or pass the number of ranks, as in -n 2"
                     : "check nvidia-smi and CUDA_VISIBLE_DEVICES, or pass the number of ranks, as in -n 2");
   }
-  int ranks = 0;
-  const auto [end, error] = std::from_chars(count.data(), count.data() + count.size(), ranks);
-  if (error == std::errc() && end == count.data() + count.size() && ranks > 0) return ranks;
+  if (const int ranks = parse_number<int>(count).value_or(0); ranks > 0) return ranks;
   throw Error(Fault::config, "'" + excerpt(count) + "' is not a number of ranks",
               "pass a positive integer, gpu for one rank per GPU, or cpu for one per core");
 }
@@ -122,8 +119,7 @@ std::vector<std::string> env_command(const Environment& changes) {
 bool is_installed(const std::string& program) {
   if (program.find('/') != std::string::npos) return ::access(program.c_str(), X_OK) == 0;
   const char* const path = environment_variable("PATH");
-  std::istringstream directories(path != nullptr ? path : kDefaultPath);
-  for (std::string directory; std::getline(directories, directory, ':');)
+  for (std::string directory : list_items(path != nullptr ? path : kDefaultPath, ':'))
     if (::access(directory.append("/").append(program).c_str(), X_OK) == 0) return true;
   return false;
 }

@@ -4,7 +4,6 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include <charconv>
 #include <fstream>
 #include <nlohmann/json.hpp>
 #include <sstream>
@@ -12,6 +11,7 @@
 
 #include "core/error.h"
 #include "core/system/input_file.h"
+#include "core/text.h"
 #include "trainer/files/run_file_names.h"
 
 namespace lockstep::launch {
@@ -113,10 +113,8 @@ LaunchResult result_from(std::map<std::string, std::string> fields, std::int64_t
 }  // namespace
 
 std::optional<std::int64_t> natural_number(std::string_view text) {
-  std::int64_t number = 0;
-  const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), number);
-  if (error != std::errc() || end != text.data() + text.size() || number < 0) return std::nullopt;
-  return number;
+  const auto number = parse_number<std::int64_t>(text);
+  return number >= 0 ? number : std::nullopt;
 }
 
 std::string checkpoint_directory(const std::string& pattern) {

@@ -6,6 +6,8 @@
 #include <string>
 #include <vector>
 
+#include "core/text.h"
+
 namespace lockstep::launch {
 
 using Nodes = std::vector<std::string>;
@@ -28,10 +30,6 @@ inline void add_nodes(Nodes& nodes, const Nodes& added) {
 }
 
 /// Joins the names with commas: "n1,n2".
-[[nodiscard]] inline std::string comma_separated(const Nodes& nodes) {
-  std::string text;
-  for (const std::string& node : nodes) text += (text.empty() ? "" : ",") + node;
-  return text;
-}
+[[nodiscard]] inline std::string comma_separated(const Nodes& nodes) { return join_texts(nodes, ","); }
 
 }  // namespace lockstep::launch

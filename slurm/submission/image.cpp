@@ -9,6 +9,7 @@
 #include "comm/worlds.h"
 #include "core/system/command_output.h"
 #include "core/system/path_text.h"
+#include "core/text.h"
 #include "launch/container.h"
 #include "launch/ranks/launch_command.h"
 
@@ -26,8 +27,7 @@ struct ImageReport {
 
   /// Returns the rest of the line that begins with `start`; empty if there is none.
   [[nodiscard]] std::string field(const std::string& start) const {
-    std::istringstream lines(text);
-    for (std::string line; std::getline(lines, line);)
+    for (const std::string& line : list_items(text, '\n'))
       if (line.starts_with(start))
         return line.substr(std::min(line.find_first_not_of(' ', start.size()), line.size()));
     return "";
@@ -35,8 +35,7 @@ struct ImageReport {
   /// Returns the last lines, which usually have the cause of a failure.
   [[nodiscard]] std::string ending() const {
     std::string last, before;
-    std::istringstream lines(text);
-    for (std::string line; std::getline(lines, line);)
+    for (const std::string& line : list_items(text, '\n'))
       if (!line.empty() && !line.starts_with("  ") && !line.starts_with("origin: ") &&
           !line.starts_with("Traceback") && !line.starts_with("lockstep 0"))
         before = std::exchange(last, line);

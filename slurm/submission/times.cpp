@@ -5,10 +5,10 @@
 #include <algorithm>
 #include <cmath>
 #include <filesystem>
-#include <sstream>
 
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "core/text.h"
 #include "slurm/sbatch_options.h"
 #include "trainer/files/run_file_names.h"
 #include "trainer/report/run_files.h"
@@ -31,8 +31,7 @@ Error no_time(const std::string& time) {
 /// The numbers between colons.
 std::vector<long> fields(const std::string& text, const std::string& time) {
   std::vector<long> numbers;
-  std::istringstream parts(text);
-  for (std::string part; std::getline(parts, part, ':');) {
+  for (const std::string& part : list_items(text, ':')) {
     if (part.empty() || part.size() > 6 || part.find_first_not_of("0123456789") != std::string::npos)
       throw no_time(time);
     numbers.push_back(std::stol(part));

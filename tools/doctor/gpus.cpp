@@ -9,6 +9,7 @@
 #include "core/device/backends.h"
 #include "core/system/command_output.h"
 #include "core/system/gpu_inventory.h"
+#include "core/text.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::doctor {
@@ -119,11 +120,9 @@ Device own_device(const Job& job) {
 
 std::vector<GpuHealth> read_gpu_health(std::string_view lines) {
   std::vector<GpuHealth> all;
-  std::istringstream text{std::string(lines)};
-  for (std::string line; std::getline(text, line);) {
-    std::istringstream fields(line);
+  for (const std::string& line : list_items(lines, '\n')) {
     std::vector<std::string> words;
-    for (std::string word; std::getline(fields, word, ',');) words.push_back(trimmed(word));
+    for (const std::string& word : list_items(line)) words.push_back(trimmed(word));
     if (words.size() < 3 || !words[0].starts_with("GPU-")) continue;
     GpuHealth gpu{.identity = "GPU-"};
     std::ranges::copy_if(words[0].substr(4), std::back_inserter(gpu.identity),

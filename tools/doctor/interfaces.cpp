@@ -8,23 +8,16 @@
 #include <charconv>
 #include <cstddef>
 #include <iterator>
-#include <sstream>
 #include <string_view>
 
 #include "core/system/gpu_inventory.h"
+#include "core/text.h"
 
 namespace lockstep::doctor {
 namespace {
 
 constexpr const char* kInclude = "OMPI_MCA_btl_tcp_if_include";
 constexpr const char* kExclude = "OMPI_MCA_btl_tcp_if_exclude";
-
-std::vector<std::string> words_of(const std::string& text, char separator) {
-  std::vector<std::string> words;
-  std::istringstream in(text);
-  for (std::string word; std::getline(in, word, separator);) words.push_back(word);
-  return words;
-}
 
 /// The address as a number whose highest bits are the network's; 0 for what is none.
 std::uint32_t number_of(const std::string& address) {
@@ -43,19 +36,17 @@ bool names(const std::string& entry, const Interface& interface) {
 }
 
 bool names_any(const std::string& list, const Interface& interface) {
-  return std::ranges::any_of(words_of(list, ','),
+  return std::ranges::any_of(list_items(list, ','),
                              [&](const std::string& entry) { return names(entry, interface); });
 }
 
 std::string interfaces_text(const std::vector<Interface>& interfaces) {
-  std::string text;
-  for (const Interface& each : interfaces) text += (text.empty() ? "" : " ") + each.name + "=" + each.address;
-  return text;
+  return join_texts(interfaces, " ", [](const Interface& each) { return each.name + "=" + each.address; });
 }
 
 std::vector<Interface> read_interfaces(const std::string& text) {
   std::vector<Interface> all;
-  for (const std::string& word : words_of(text, ' ')) {
+  for (const std::string& word : list_items(text, ' ')) {
     const std::size_t equals = word.find('=');
     all.push_back({word.substr(0, equals), word.substr(equals + 1)});
   }
@@ -170,7 +161,7 @@ Finding check_nccl_network(Job& job) {
   std::vector<NcclNode> nodes;
   for (int node = 0; node < job.places.nodes.nodes(); ++node) {
     const auto words =
-        words_of(told[static_cast<std::size_t>(job.places.nodes.ranks_of(node).front())], '\n');
+        list_items(told[static_cast<std::size_t>(job.places.nodes.ranks_of(node).front())], '\n');
     nodes.push_back(words.empty() ? NcclNode{} : NcclNode{FastNetwork{words[0], words[1]}, words[2]});
   }
   return assess_nccl_network(nodes, job.places);

@@ -6,8 +6,8 @@
 #include <algorithm>
 #include <cmath>
 #include <set>
-#include <sstream>
 
+#include "core/text.h"
 #include "tools/report/chart.h"
 #include "tools/report/diagnosis_page.h"
 #include "tools/report/evaluation_page.h"
@@ -202,10 +202,7 @@ std::string figures_of(const std::vector<RunRecord>& runs) {
 /// Removes the parts that all names have, as in the directories of a sweep: "batch=64,compress.name=int8".
 void shorten_names(std::vector<RunRecord>& runs) {
   std::vector<std::vector<std::string>> parts(runs.size());
-  for (std::size_t run = 0; run < runs.size(); ++run) {
-    std::istringstream name(runs[run].name);
-    for (std::string part; std::getline(name, part, ',');) parts[run].push_back(part);
-  }
+  for (std::size_t run = 0; run < runs.size(); ++run) parts[run] = list_items(runs[run].name);
   const auto is_common = [&](const std::string& part) {
     return runs.size() > 1 &&
            std::ranges::all_of(parts, [&](const auto& each) { return std::ranges::count(each, part) > 0; });

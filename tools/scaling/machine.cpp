@@ -14,6 +14,8 @@
 #include <thread>
 #include <utility>
 
+#include "core/text.h"
+
 namespace lockstep::scaling {
 
 namespace {
@@ -48,8 +50,7 @@ RankRecord read_rank_record(const std::filesystem::path& file) {
 std::set<int> listed_cores(const std::string& list) {
   constexpr long kMostCores = 1 << 16;
   std::set<int> cores;
-  std::istringstream ranges(list);
-  for (std::string range; std::getline(ranges, range, ',');) {
+  for (const std::string& range : list_items(list)) {
     const long last = std::min(kMostCores, std::strtol(range.c_str() + (range.find('-') + 1), nullptr, 10));
     for (long core = std::max(0L, std::strtol(range.c_str(), nullptr, 10)); core <= last; ++core)
       cores.insert(static_cast<int>(core));

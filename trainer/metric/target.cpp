@@ -9,6 +9,7 @@
 
 #include "core/config/setting_value.h"
 #include "core/error.h"
+#include "core/text.h"
 #include "trainer/metric/criterion.h"
 
 namespace lockstep::trainer {
@@ -57,10 +58,8 @@ Target::Target(const Config& config) {
 }
 
 std::string Target::text() const {
-  std::string all;
-  for (const Goal& goal : goals_)
-    all += fmt::format("{}{} {}", all.empty() ? "" : ", ", goal.name, goal.value);
-  return all;
+  return join_texts(goals_, ", ",
+                    [](const Goal& goal) { return fmt::format("{} {}", goal.name, goal.value); });
 }
 
 bool Target::reached(const Evaluation& evaluation) const {

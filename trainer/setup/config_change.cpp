@@ -1,5 +1,7 @@
 #include "trainer/setup/config_change.h"
 
+#include "core/text.h"
+
 namespace lockstep::trainer {
 
 std::string quoted(const std::string& text) {
@@ -9,9 +11,8 @@ std::string quoted(const std::string& text) {
 }
 
 Config with_texts(const Config& config, const std::string& key, const std::vector<std::string>& texts) {
-  std::string list;
-  for (const std::string& text : texts) list += (list.empty() ? "" : ", ") + quoted(text);
-  return Config::parse(config.resolved(), "the config", {key + "=[" + list + "]"}, config.schema());
+  return Config::parse(config.resolved(), "the config", {key + "=[" + join_texts(texts, ", ", quoted) + "]"},
+                       config.schema());
 }
 
 }  // namespace lockstep::trainer

@@ -2,6 +2,7 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include <spdlog/fmt/ranges.h>
 #include <algorithm>
 #include <numeric>
 #include <set>
@@ -72,9 +73,7 @@ std::string split_text(const Split& split) {
     return fmt::format("{} (rank {}) to {} (rank {})", *fewest, fewest - split.begin(), *most,
                        most - split.begin());
   }
-  std::string text;
-  for (const std::int64_t count : split) text += (text.empty() ? "" : ", ") + std::to_string(count);
-  return text;
+  return fmt::format("{}", fmt::join(split, ", "));
 }
 
 SplitPlanner::SplitPlanner(Split start)
