@@ -7,6 +7,7 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
+#include "core/system/input_file.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/output_file.h"
 #include "tools/report/chart.h"
@@ -53,11 +54,9 @@ cxxopts::Options report_usage() {
 /// The run itself, or the runs in the folder, by name.
 std::vector<std::string> repeats_in(const std::string& folder) {
   std::vector<std::string> found;
-  std::error_code none;
   if (!report::is_run_directory(folder))
-    for (const fs::directory_entry& entry : fs::directory_iterator(folder, none))
-      if (report::is_run_directory(entry.path())) found.push_back(entry.path());
-  std::ranges::sort(found);
+    for (const fs::path& entry : directory_entries(folder))
+      if (report::is_run_directory(entry)) found.push_back(entry);
   return found.empty() ? std::vector<std::string>{folder} : found;
 }
 

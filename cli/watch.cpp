@@ -10,6 +10,7 @@
 #include "cli/config_file.h"
 #include "core/excerpt.h"
 #include "core/system/host_clock.h"
+#include "core/system/input_file.h"
 #include "slurm/sweep.h"
 #include "tools/report/stored_run.h"
 #include "tools/report/watch/job_runs.h"
@@ -122,10 +123,8 @@ watch::RunView follow(WatchedRun& run, watch::RunView view, double interval_s) {
 std::string named_sweep(const std::string& word) {
   if (!slurm::sweep_members(word).empty()) return word;
   if (word.find('_') != std::string::npos || !watch::is_job_id(word)) return "";
-  std::error_code none;
-  for (const auto& entry : std::filesystem::directory_iterator("runs", none))
-    if (entry.path().string().ends_with("-" + word) && !slurm::sweep_members(entry.path()).empty())
-      return entry.path();
+  for (const auto& run : directory_entries("runs"))
+    if (run.string().ends_with("-" + word) && !slurm::sweep_members(run).empty()) return run;
   return "";
 }
 

@@ -5,6 +5,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <cerrno>
 #include <cstring>
 #include <filesystem>
@@ -110,6 +111,17 @@ bool read_line(std::istream& in, std::string& line, std::size_t most_bytes) {
     if (!in.get(c) || c == '\n') return true;
   in.ignore(std::numeric_limits<std::streamsize>::max(), '\n');
   return true;
+}
+
+std::vector<std::filesystem::path> directory_entries(const std::filesystem::path& directory,
+                                                     std::string_view prefix) {
+  std::vector<std::filesystem::path> found;
+  std::error_code failure;
+  for (std::filesystem::directory_iterator entry(directory, failure), end; entry != end;
+       entry.increment(failure))
+    if (entry->path().filename().string().starts_with(prefix)) found.push_back(entry->path());
+  std::ranges::sort(found);
+  return found;
 }
 
 }  // namespace lockstep

@@ -4,9 +4,11 @@
 #pragma once
 
 #include <cstddef>
+#include <filesystem>
 #include <fstream>
 #include <string>
 #include <string_view>
+#include <vector>
 
 #include "core/error.h"
 
@@ -39,5 +41,10 @@ void expect_file(const std::string& path, const InputKind& kind);
 
 /// std::getline() for logs and lists, in bounded memory: only the first `most_bytes` of a line are kept.
 [[nodiscard]] bool read_line(std::istream& in, std::string& line, std::size_t most_bytes = 1 << 20);
+
+/// Returns the sorted paths in `directory` whose names begin with `prefix`. It is empty if the directory is
+/// unreadable.
+[[nodiscard]] std::vector<std::filesystem::path> directory_entries(const std::filesystem::path& directory,
+                                                                   std::string_view prefix = {});
 
 }  // namespace lockstep

@@ -23,16 +23,6 @@ namespace {
 constexpr const char* kSlingshot = "Slingshot";
 constexpr std::string_view kVerbsDevice = "/dev/infiniband/uverbs";
 
-std::vector<std::filesystem::path> entries_of(const std::filesystem::path& directory) {
-  std::vector<std::filesystem::path> entries;
-  std::error_code failure;
-  for (std::filesystem::directory_iterator each(directory, failure), end; !failure && each != end;
-       each.increment(failure))
-    entries.push_back(each->path());
-  std::ranges::sort(entries);
-  return entries;
-}
-
 std::string first_line_of(const std::filesystem::path& file) {
   std::string line;
   std::getline(open_if_regular(file), line);
@@ -67,11 +57,12 @@ bool is_library_missing(const std::string& name) {
 /// Returns whether this process has an InfiniBand verbs device open. NCCL keeps open each device that it may
 /// use (transport/net_ib/init.cc), but MPI may open one too.
 bool has_open_verbs_device(const std::string& root) {
-  return std::ranges::any_of(entries_of("/proc/self/fd"), [&](const std::filesystem::path& descriptor) {
-    std::error_code closed;
-    const std::string file = std::filesystem::read_symlink(descriptor, closed);
-    return file.starts_with(root + std::string(kVerbsDevice));
-  });
+  return std::ranges::any_of(directory_entries("/proc/self/fd"),
+                             [&](const std::filesystem::path& descriptor) {
+                               std::error_code closed;
+                               const std::string file = std::filesystem::read_symlink(descriptor, closed);
+                               return file.starts_with(root + std::string(kVerbsDevice));
+                             });
 }
 
 /// Returns the network's name from the first line such as "... NCCL INFO Using network IB" (commAlloc() in
@@ -88,11 +79,11 @@ std::string network_in_log(const std::string& path) {
 }  // namespace
 
 std::optional<FastNetwork> find_fast_network(const std::string& root) {
-  if (const auto devices = entries_of(root + "/sys/class/cxi"); !devices.empty())
+  if (const auto devices = directory_entries(root + "/sys/class/cxi"); !devices.empty())
     return FastNetwork{kSlingshot, devices.front().filename()};
   for (const auto& [layer, kind] : {std::pair{"InfiniBand", "InfiniBand"}, {"Ethernet", "RoCE"}})
-    for (const auto& device : entries_of(root + "/sys/class/infiniband"))
-      for (const auto& port : entries_of(device / "ports"))
+    for (const auto& device : directory_entries(root + "/sys/class/infiniband"))
+      for (const auto& port : directory_entries(device / "ports"))
         if (first_line_of(port / "state") == "4: ACTIVE" && first_line_of(port / "link_layer") == layer)
           return FastNetwork{kind, device.filename()};
   return std::nullopt;
@@ -110,7 +101,7 @@ std::string nccl_obstacle(const FastNetwork& network, const std::string& root) {
   if (const std::string& disabled = settings["NCCL_IB_DISABLE"];
       std::strtol(disabled.c_str(), nullptr, 0) != 0)
     return "NCCL_IB_DISABLE=" + disabled + " is set";
-  if (entries_of(root + "/dev/infiniband").empty()) return "/dev/infiniband is missing";
+  if (directory_entries(root + "/dev/infiniband").empty()) return "/dev/infiniband is missing";
   return is_library_missing("libibverbs.so.1") ? "libibverbs.so.1 is not found" : "";
 }
 

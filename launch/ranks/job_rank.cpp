@@ -108,10 +108,8 @@ bool JobRank::another_rank_may_save(int ranks) const {
   const std::string ended_prefix = exit_file.filename().string() + ".ended-";
   bool has_token = false;
   int ended = 0;
-  std::error_code failure;
-  for (std::filesystem::directory_iterator entry(exit_file.parent_path(), failure), end; entry != end;
-       entry.increment(failure)) {
-    const std::string name = entry->path().filename();
+  for (const auto& file : directory_entries(exit_file.parent_path())) {
+    const std::string name = file.filename();
     if (name.starts_with(trainer::kRescueTokenPrefix)) has_token = true;
     if (name.starts_with(ended_prefix)) ++ended;
   }

@@ -10,6 +10,7 @@
 
 #include "core/error.h"
 #include "core/system/exit_codes.h"
+#include "core/system/input_file.h"
 #include "launch/ranks/signal_queue.h"
 #include "launch/ranks/supervisor.h"
 #include "launch/relaunch/job_files.h"
@@ -86,10 +87,8 @@ class TrainingLaunches {
     };
     if (!run_.empty()) return run_;
     if (const std::string& given = training_.run_directory; !given.empty()) return is_own(given) ? given : "";
-    std::error_code failure;
-    for (std::filesystem::directory_iterator entry("runs", failure), end; entry != end;
-         entry.increment(failure))
-      if (is_own(entry->path())) return entry->path();
+    for (const auto& run : directory_entries("runs"))
+      if (is_own(run)) return run;
     return "";
   }
 

@@ -51,14 +51,6 @@ std::string file_version(const fs::path& file) {
   return version.str();
 }
 
-std::vector<fs::path> entries_named(const fs::path& directory, const std::string& prefix) {
-  std::vector<fs::path> found;
-  std::error_code failure;
-  for (fs::directory_iterator entry(directory, failure), end; entry != end; entry.increment(failure))
-    if (entry->path().filename().string().starts_with(prefix)) found.push_back(entry->path());
-  return found;
-}
-
 void remove_files(const std::vector<fs::path>& files) {
   std::error_code ignored;
   for (const fs::path& file : files) fs::remove(file, ignored);
@@ -68,7 +60,7 @@ void remove_files(const std::vector<fs::path>& files) {
 /// one, so that a checkpoint of step 0 counts.
 RunState trainer_state(const fs::path& checkpoints) {
   const std::string prefix = "step-";
-  std::vector<fs::path> candidates = entries_named(checkpoints, prefix);
+  std::vector<fs::path> candidates = directory_entries(checkpoints, prefix);
   std::error_code no_link;
   const fs::path latest = fs::read_symlink(checkpoints / "latest", no_link);
   if (latest.filename().string().starts_with(prefix)) candidates = {latest};
@@ -135,7 +127,7 @@ JobFiles::JobFiles(fs::path run, std::string checkpoints)
 }
 
 RunState JobFiles::state() const {
-  const bool repeated = !entries_named(run_, trainer::kRepeatedFile).empty();
+  const bool repeated = !directory_entries(run_, trainer::kRepeatedFile).empty();
   RunState state = checkpoints_.empty() ? trainer_state(run_ / trainer::kCheckpointsDirectory)
                                         : script_state(run_, checkpoints_);
   if (repeated) state.repeated = file_text(run_ / trainer::kRepeatedFile);
@@ -154,7 +146,7 @@ void JobFiles::write_count(const LaunchCount& count) const {
 }
 
 void JobFiles::remove_rescue_tokens() const {
-  remove_files(entries_named(run_, trainer::kRescueTokenPrefix));
+  remove_files(directory_entries(run_, trainer::kRescueTokenPrefix));
 }
 
 std::vector<std::string> JobFiles::prepare_check() const {
@@ -179,7 +171,7 @@ LaunchFiles::LaunchFiles(const fs::path& run, const std::string& job, const std:
   std::ofstream(stop_file_).flush();  // NFS would cache that it does not exist
 }
 
-LaunchFiles::~LaunchFiles() { remove_files(entries_named(run_, prefix_)); }
+LaunchFiles::~LaunchFiles() { remove_files(directory_entries(run_, prefix_)); }
 
 std::map<std::string, std::string> LaunchFiles::outcome() const {
   if (file_version(run_ / trainer::kOutcomeLinesFile) == old_outcome_) return {};
@@ -188,7 +180,7 @@ std::map<std::string, std::string> LaunchFiles::outcome() const {
 }
 
 LaunchSigns LaunchFiles::signs() const {
-  const bool may_save = !entries_named(run_, trainer::kRescueTokenPrefix).empty();
+  const bool may_save = !directory_entries(run_, trainer::kRescueTokenPrefix).empty();
   return {.status = outcome()["status"],
           .rank_has_ended = !file_version(exit_file_).empty(),
           .may_save = may_save};

@@ -16,15 +16,6 @@ namespace lockstep::report {
 
 namespace {
 
-/// Returns the paths of the ranks' logs, sorted.
-std::set<std::filesystem::path> rank_logs(const std::string& directory) {
-  std::set<std::filesystem::path> logs;
-  std::error_code none;
-  for (const auto& entry : std::filesystem::directory_iterator(directory, none))
-    if (entry.path().filename().string().starts_with(trainer::kRankLogPrefix)) logs.insert(entry.path());
-  return logs;
-}
-
 /// Returns the text of the warning in a line of a log, if the line has one.
 std::optional<std::string> warning_in(const std::string& line) {
   constexpr std::string_view kMark = "lockstep: warning: ";  // a progress bar may precede it
@@ -84,7 +75,7 @@ StoredRun read_stored_run(const std::string& directory) {
 
 std::vector<std::string> logged_warnings(const std::string& directory) {
   std::set<std::string> warnings;
-  for (const std::filesystem::path& path : rank_logs(directory)) {
+  for (const std::filesystem::path& path : directory_entries(directory, trainer::kRankLogPrefix)) {
     std::ifstream log = open_if_regular(path);
     for (std::string line; read_line(log, line);)
       if (const auto warning = warning_in(line)) warnings.insert(*warning);
@@ -94,7 +85,7 @@ std::vector<std::string> logged_warnings(const std::string& directory) {
 
 std::vector<ScriptMistake> logged_mistakes(const std::string& directory) {
   constexpr std::size_t kBytesOfAllLogs = std::size_t{16} << 20;
-  const std::set<std::filesystem::path> logs = rank_logs(directory);
+  const auto logs = directory_entries(directory, trainer::kRankLogPrefix);
   std::vector<ScriptMistake> mistakes;
   std::set<std::string> problems;  // each launch repeats its warnings
   for (const std::filesystem::path& log : logs)

@@ -7,6 +7,7 @@
 #include <system_error>
 
 #include "core/error.h"
+#include "core/system/input_file.h"
 #include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/partial_files.h"
 #include "trainer/checkpoint/state_file.h"
@@ -94,10 +95,8 @@ std::string step_name(std::int64_t step) { return "step-" + std::to_string(step)
 
 std::vector<std::int64_t> steps_in(const fs::path& directory) {
   std::vector<std::int64_t> steps;
-  std::error_code error;
-  for (const fs::directory_entry& entry : fs::directory_iterator(directory, error)) {
-    if (step_of(entry.path()) >= 0) steps.push_back(step_of(entry.path()));
-  }
+  for (const fs::path& entry : directory_entries(directory))
+    if (step_of(entry) >= 0) steps.push_back(step_of(entry));
   std::sort(steps.rbegin(), steps.rend());
   return steps;
 }
@@ -206,11 +205,8 @@ bool advance_latest(const fs::path& directory, std::int64_t step) {
   for (const std::int64_t other : steps_in(directory))
     if (other > step && is_intact(directory / step_name(other))) return false;
   std::error_code ignored;
-  for (const fs::directory_entry& entry : fs::directory_iterator(directory, ignored)) {
-    if (entry.path().filename().string().starts_with(std::string(kPartialPrefix) + "latest@") &&
-        step_of(fs::read_symlink(entry.path(), ignored)) < step)
-      fs::remove(entry.path(), ignored);
-  }
+  for (const fs::path& link : directory_entries(directory, std::string(kPartialPrefix) + "latest@"))
+    if (step_of(fs::read_symlink(link, ignored)) < step) fs::remove(link, ignored);
   update.commit();
   return true;
 }

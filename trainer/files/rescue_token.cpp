@@ -11,6 +11,7 @@
 #include <thread>
 
 #include "core/system/host_clock.h"
+#include "core/system/input_file.h"
 #include "trainer/files/run_file_names.h"
 
 namespace lockstep::trainer {
@@ -88,9 +89,8 @@ void RescueToken::withdraw() const noexcept {
 
 void remove_rescue_tokens(const std::string& directory) {
   std::error_code ignored;
-  for (const auto& entry : std::filesystem::directory_iterator(directory, ignored))
-    if (entry.path().filename().string().starts_with(kRescueTokenPrefix))
-      std::filesystem::remove(entry.path(), ignored);
+  for (const auto& token : directory_entries(directory, kRescueTokenPrefix))
+    std::filesystem::remove(token, ignored);
 }
 
 }  // namespace lockstep::trainer

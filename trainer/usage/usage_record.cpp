@@ -4,6 +4,7 @@
 #include <filesystem>
 #include <tuple>
 
+#include "core/system/input_file.h"
 #include "core/system/output.h"
 #include "trainer/files/line_file.h"
 #include "trainer/files/line_reader.h"
@@ -46,12 +47,8 @@ std::optional<UsageRecord> read_usage_file(const std::string& path) {
 
 /// Returns the paths of the nodes' records, including temporary files that killed writers have left.
 std::vector<std::string> node_usage_files(const std::string& run) {
-  std::vector<std::string> files;
-  std::error_code failure;
-  for (std::filesystem::directory_iterator entry(usage_directory(run), failure), end; entry != end;
-       entry.increment(failure))
-    if (entry->path().filename().string().starts_with("node-")) files.push_back(entry->path());
-  return files;
+  const auto files = directory_entries(usage_directory(run), "node-");
+  return {files.begin(), files.end()};
 }
 
 void add_node_usage(const UsageRecord& node, UsageRecord& all) {

@@ -17,13 +17,6 @@ using Path = std::filesystem::path;
 
 constexpr std::size_t kLogStartBytes = 256 << 10;
 
-std::vector<Path> entries_of(const Path& directory) {
-  std::vector<Path> entries;
-  std::error_code none;
-  for (const auto& entry : std::filesystem::directory_iterator(directory, none)) entries.push_back(entry);
-  return entries;
-}
-
 /// The batch script prints "job 7 on n1, restart 0: RUN from ...", and the ranks "run directory RUN".
 std::vector<std::string> logged_runs(const Path& log) {
   constexpr std::string_view kMark = "run directory ";
@@ -54,13 +47,13 @@ bool is_job_id(const std::string& word) {
 std::string run_of_job(const std::string& job, const SlurmRecord& record) {
   const Path home = record.directory.empty() ? "." : record.directory;
   std::vector<Path> logs{record.log};
-  for (const Path& file : entries_of(home))
+  for (const Path& file : directory_entries(home))
     if (file.string().ends_with("-" + job + ".out")) logs.push_back(file);
   std::error_code unknown;
   for (const Path& log : logs)
     for (const std::string& run : logged_runs(log))
       if (std::filesystem::is_directory(home / run, unknown)) return (home / run).lexically_normal();
-  for (const Path& run : entries_of(home / "runs"))
+  for (const Path& run : directory_entries(home / "runs"))
     if (belongs_to(run, record.id.empty() ? job : record.id)) return run.lexically_normal();
   return "";
 }

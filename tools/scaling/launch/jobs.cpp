@@ -13,6 +13,7 @@
 #include <thread>
 
 #include "core/system/exit_codes.h"
+#include "core/system/input_file.h"
 #include "core/system/output.h"
 #include "core/system/slurm_queue.h"
 #include "launch/shell_text.h"
@@ -85,17 +86,15 @@ std::optional<bool> is_queued(const QueuedJob& job) {
 /// By record file; includes the jobs of node counts that this command does not name.
 std::map<fs::path, QueuedJob> queued_jobs(const std::string& folder) {
   std::map<fs::path, QueuedJob> queued;
-  std::error_code none;
-  for (const auto& entry : fs::directory_iterator(fs::path(folder) / "jobs", none)) {
+  for (const fs::path& entry : directory_entries(fs::path(folder) / "jobs", "ranks-")) {
     QueuedJob job;
-    if (entry.path().filename().string().starts_with("ranks-"))
-      std::ifstream(entry.path()) >> job.id >> job.cluster;
+    std::ifstream(entry) >> job.id >> job.cluster;
     if (job.id.empty()) continue;
     const std::optional<bool> active = is_queued(job);
     if (!active)
       throw Error(Fault::busy, "cannot ask Slurm whether job " + job.id + " of this study has ended",
-                  "try again when `scontrol show job` responds, or remove '" + entry.path().string() + "'");
-    if (*active) queued[entry.path()] = job;
+                  "try again when `scontrol show job` responds, or remove '" + entry.string() + "'");
+    if (*active) queued[entry] = job;
   }
   return queued;
 }
