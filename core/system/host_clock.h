@@ -4,6 +4,7 @@
 
 #include <atomic>
 #include <chrono>
+#include <ctime>
 #include <thread>
 
 namespace lockstep {
@@ -27,6 +28,13 @@ inline std::atomic<const HostClock*> substitute_clock{nullptr};
 /// Monotonic seconds since an arbitrary origin, which all threads of a process share.
 [[nodiscard]] inline double now_s() {
   return std::chrono::duration<double>(host_time().time_since_epoch()).count();
+}
+
+/// Returns the CPU time of the calling thread, or with CLOCK_PROCESS_CPUTIME_ID that of all threads.
+[[nodiscard]] inline double cpu_time_s(clockid_t clock = CLOCK_THREAD_CPUTIME_ID) {
+  timespec time{};
+  ::clock_gettime(clock, &time);
+  return static_cast<double>(time.tv_sec) + 1e-9 * static_cast<double>(time.tv_nsec);
 }
 
 /// Lets `seconds` pass on this clock. It simulates work, and is not for waiting for another thread.

@@ -1,22 +1,15 @@
 #include "tools/bench/bench_rig.h"
 
 #include <algorithm>
-#include <ctime>
 
 #include "core/random.h"
+#include "core/system/host_clock.h"
 #include "core/vector/vector.h"
 
 namespace lockstep::bench {
 namespace {
 
 constexpr std::uint64_t kSeed = 1;
-
-/// Processor time of the calling thread.
-double thread_s() {
-  timespec time{};
-  clock_gettime(CLOCK_THREAD_CPUTIME_ID, &time);
-  return static_cast<double>(time.tv_sec) + 1e-9 * static_cast<double>(time.tv_nsec);
-}
 
 const models::ValueSpec& value_of(const models::Graph& graph, int index) {
   return graph.values()[static_cast<std::size_t>(index)];
@@ -84,9 +77,9 @@ double Rig::timed(const std::function<void()>& work) {
   if (!processor_time_) return backend_.seconds_of(work, *stream_);
   double start = 0;
   double end = 0;
-  stream_->host([&] { start = thread_s(); });
+  stream_->host([&] { start = cpu_time_s(); });
   work();
-  stream_->host([&] { end = thread_s(); });
+  stream_->host([&] { end = cpu_time_s(); });
   stream_->synchronize();
   return end - start;
 }

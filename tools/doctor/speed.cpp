@@ -7,6 +7,7 @@
 #include <cstddef>
 #include <ctime>
 
+#include "core/system/host_clock.h"
 #include "tools/bench/bench_rig.h"
 #include "tools/doctor/gpus.h"
 #include "trainer/setup/parts.h"
@@ -39,21 +40,14 @@ models::Graph product_graph(bool gpu) {
   return std::move(builder).finish();
 }
 
-/// Processor time of all threads of this process.
-double processor_s() {
-  timespec time{};
-  clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &time);
-  return static_cast<double>(time.tv_sec) + 1e-9 * static_cast<double>(time.tv_nsec);
-}
-
 Speed round(bench::Rig& rig, double flops, bool gpu) {
-  const double worked = processor_s();
+  const double worked = cpu_time_s(CLOCK_PROCESS_CPUTIME_ID);
   const auto start = Clock::now();
   int products = 0;
   for (; Clock::now() - start < kRound; ++products) static_cast<void>(rig.kernel(1, false));
   const double seconds = std::chrono::duration<double>(Clock::now() - start).count();
   return {.flops_per_s = products * flops / seconds,
-          .share = gpu ? 1 : std::min(1.0, (processor_s() - worked) / seconds)};
+          .share = gpu ? 1 : std::min(1.0, (cpu_time_s(CLOCK_PROCESS_CPUTIME_ID) - worked) / seconds)};
 }
 
 Speed measure(const std::string& backend_name, const models::BackendOptions& options) {

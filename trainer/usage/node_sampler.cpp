@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <cmath>
-#include <ctime>
 #include <limits>
 #include <utility>
 
@@ -30,12 +29,6 @@ constexpr double kNearLimit = 0.8;
 constexpr double kChooseLimitEvery_s = 30;
 constexpr double kKeepAfterKill_s = 60;
 constexpr std::size_t kMostHistoryPoints = 128, kMostRecordedProcesses = 32;
-
-double thread_cpu_s() {
-  timespec time{};
-  ::clock_gettime(CLOCK_THREAD_CPUTIME_ID, &time);
-  return static_cast<double>(time.tv_sec) + 1e-9 * static_cast<double>(time.tv_nsec);
-}
 
 }  // namespace
 
@@ -158,15 +151,15 @@ void NodeSampler::record_memory(const FamilyReading& family, const MemorySample&
 MemorySample NodeSampler::sample(std::int64_t step) {
   // The cost is smoothed, because the first sample reads every process of the machine.
   constexpr double kWeightOfNewCost = 0.1;
-  const double start_s = thread_cpu_s();
+  const double start_s = cpu_time_s();
   FamilyReading family = family_.read();
   GaugeReading gauge = read_gauge();
-  cost_s_ += kWeightOfNewCost * (thread_cpu_s() - start_s - cost_s_);
+  cost_s_ += kWeightOfNewCost * (cpu_time_s() - start_s - cost_s_);
   if (should_walk(family, gauge) && !family.has_lost_rank) {
-    const double before_s = thread_cpu_s();
+    const double before_s = cpu_time_s();
     family_.walk();
     const FamilyReading corrected = family_.read();
-    const double cost_s = thread_cpu_s() - before_s;
+    const double cost_s = cpu_time_s() - before_s;
     if (now_s() < next_walk_s_) early_walks_s_ += cost_s;
     next_walk_s_ = now_s() + cost_s * nodes_ / kWalkShare;
     family.processes = corrected.processes;
