@@ -38,23 +38,14 @@ Text state_text(const RunView& view) {
   switch (view.state) {
     case RunState::queued:
       return {reason.empty() || reason == "None" ? "queued" : "queued (" + reason + ")", Style::yellow};
-    case RunState::starting:
-      return {"starting", Style::yellow};
-    case RunState::running:
-      return {"running", Style::green};
     case RunState::stalled:
       return {"running, but no step for " + time_text(view.quiet_s), Style::yellow};
     case RunState::silent:
       if (!view.slurm.state.empty() && view.slurm.over()) return {"ended without a result", Style::red};
       return {"no sign of life for " + time_text(view.quiet_s) + ": probably killed", Style::red};
-    case RunState::stopped:
-      return {"stopped", Style::yellow};
-    case RunState::failed:
-      return {"failed", Style::red};
-    case RunState::done:
-      break;
+    default:
+      return short_state(view.state);
   }
-  return {"done", Style::green};
 }
 
 /// The labelled entries at the top of the screen.
@@ -233,6 +224,28 @@ class Overview {
 };
 
 }  // namespace
+
+Text short_state(RunState state) {
+  switch (state) {
+    case RunState::queued:
+      return {"queued", Style::yellow};
+    case RunState::starting:
+      return {"starting", Style::yellow};
+    case RunState::running:
+      return {"running", Style::green};
+    case RunState::stalled:
+      return {"stalled", Style::yellow};
+    case RunState::silent:
+      return {"silent", Style::red};
+    case RunState::stopped:
+      return {"stopped", Style::yellow};
+    case RunState::failed:
+      return {"failed", Style::red};
+    case RunState::done:
+      break;
+  }
+  return {"done", Style::green};
+}
 
 std::vector<ScreenLine> screen_of(const RunView& view, const Display& display) {
   constexpr std::size_t kRowsPerCurveRow = 8, kMostRanks = 16, kMostOutput = 12, kRowsOfHeadings = 2;

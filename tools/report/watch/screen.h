@@ -8,6 +8,9 @@
 
 namespace lockstep::report::watch {
 
+/// Returns the state as one word, in its colour.
+[[nodiscard]] Text short_state(RunState state);
+
 /// Spare rows go to the slowest ranks, the loss curve and the output.
 [[nodiscard]] std::vector<ScreenLine> screen_of(const RunView& view, const Display& display);
 

@@ -8,31 +8,10 @@
 #include <map>
 
 #include "tools/report/diagnosis_text.h"
+#include "tools/report/watch/screen.h"
 
 namespace lockstep::report::watch {
 namespace {
-
-Text short_state(RunState state) {
-  switch (state) {
-    case RunState::queued:
-      return {"queued", Style::yellow};
-    case RunState::starting:
-      return {"starting", Style::yellow};
-    case RunState::running:
-      return {"running", Style::green};
-    case RunState::stalled:
-      return {"stalled", Style::yellow};
-    case RunState::silent:
-      return {"silent", Style::red};
-    case RunState::stopped:
-      return {"stopped", Style::yellow};
-    case RunState::failed:
-      return {"failed", Style::red};
-    case RunState::done:
-      break;
-  }
-  return {"done", Style::green};
-}
 
 std::string task_figures(const RunView& task) {
   const trainer::LiveStatus& status = task.status;
