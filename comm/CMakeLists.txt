@@ -49,6 +49,9 @@ lockstep_library(
           transport/mpi_world.cpp
           transport/processors.cpp
           transport/simulated_link.cpp
+          allreduce/auto.cpp
+          allreduce/registry.cpp
+          forecast/gather_schedule.cpp
   HOT chunks.cpp
       collective_plans.cpp
       collectives.cpp
@@ -56,7 +59,6 @@ lockstep_library(
       exchange.cpp
       rank_group.cpp
       tree_accumulator.cpp
-      allreduce/auto.cpp
       allreduce/bruck.cpp
       allreduce/butterfly.cpp
       allreduce/double_tree.cpp
@@ -67,7 +69,6 @@ lockstep_library(
       allreduce/library.cpp
       allreduce/peer.cpp
       allreduce/recursive_doubling.cpp
-      allreduce/registry.cpp
       allreduce/ring.cpp
       allreduce/runner.cpp
       allreduce/schedule.cpp
@@ -112,7 +113,6 @@ lockstep_library(
       compress/cpu/tiles.cpp
       forecast/dragonfly.cpp
       forecast/fat_tree.cpp
-      forecast/gather_schedule.cpp
       forecast/planned_allreduce.cpp
       forecast/torus.cpp
       forecast/virtual_time.cpp

@@ -33,18 +33,18 @@ lockstep_library(
           system/threads.cpp
           system/watchdog.cpp
           system/wrapped_rank.cpp
+          device/device.cpp
+          device/energy.cpp
+          device/memory_report.cpp
+          shape.cpp
   HOT dtype.cpp
       hash.cpp
       json_text.cpp
       random.cpp
-      shape.cpp
-      device/device.cpp
-      device/energy.cpp
       device/host_backend.cpp
       device/host_stream.cpp
       device/host_stream_clock.cpp
       device/memory.cpp
-      device/memory_report.cpp
       device/stream.cpp
       device/trace.cpp
       tensor/arena.cpp

@@ -185,6 +185,7 @@ lockstep_library(
           weights/weight_metadata.cpp
           weights/weight_names.cpp
           weights/weights.cpp
+          metric/registry.cpp
   HOT device/cpu/orthogonal.cpp
       device/cpu/step_kernels.cpp
       inference/prediction_file.cpp
@@ -196,7 +197,6 @@ lockstep_library(
       metric/detections.cpp
       metric/head_evaluation.cpp
       metric/iou.cpp
-      metric/registry.cpp
       metric/rmse.cpp
       metric/test_time_augmentation.cpp
       metric/top_classes.cpp
