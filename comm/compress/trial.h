@@ -31,11 +31,6 @@ class TrialExchange {
 struct CompressorCost {
   double seconds_per_value = 0;  ///< to encode and decode one gradient value, on one rank
   double ratio = 1;              ///< bytes of an uncompressed all-reduce / bytes that it sends
-
-  /// The time of a compressed exchange of `values`, if the uncompressed one takes `exact_s` on the link.
-  [[nodiscard]] double exchange_s(std::int64_t values, double exact_s) const noexcept {
-    return static_cast<double>(values) * seconds_per_value + exact_s / ratio;
-  }
 };
 
 /// Times `name` on this machine for a 1024 x 1024 matrix; the ratio is that on `ranks` ranks. Local: it does

@@ -187,16 +187,6 @@ std::uint64_t ParameterStore::parameter_hash() const {
 
 std::uint64_t ParameterStore::state_hash() const { return slot_hash(state_, state()); }
 
-void ParameterStore::save(StateWriter& writer) const {
-  save_trained(writer);
-  save_frozen(writer);
-}
-
-void ParameterStore::load(const StateReader& reader) {
-  load_trained(reader);
-  load_frozen(reader);
-}
-
 void ParameterStore::save_frozen(StateWriter& writer) const {
   StateWriter values_scope = writer.scope("values");
   save_slots(values_scope, frozen_, frozen());

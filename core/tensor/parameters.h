@@ -106,7 +106,7 @@ class ParameterStore {
   [[nodiscard]] FlatSpan gradients() const noexcept { return gradients_; }
   [[nodiscard]] FlatSpan state() const noexcept { return state_values_.span; }
   [[nodiscard]] FlatSpan frozen() const noexcept { return frozen_values_.span; }
-  /// Changes whenever write() or load() may have changed frozen().
+  /// Changes whenever write() or load_frozen() may have changed frozen().
   [[nodiscard]] std::int64_t frozen_version() const noexcept { return frozen_version_; }
 
   /// Canonical host copies by name, for initialisation, import, export and tests. Blocking: the caller makes
@@ -120,10 +120,8 @@ class ParameterStore {
   /// The same over the non-trained state.
   [[nodiscard]] std::uint64_t state_hash() const;
 
-  /// Values and state by name, canonical, under "values" and "state".
-  void save(StateWriter& writer) const;
-  void load(const StateReader& reader);  ///< a failed load leaves the slots before the refused one loaded
-  /// The same without the frozen parameters.
+  /// Trainable values and state by name, canonical, under "values" and "state". A failed load leaves the
+  /// slots before the refused one loaded.
   void save_trained(StateWriter& writer) const;
   void load_trained(const StateReader& reader);
   /// The same for the frozen parameters only.

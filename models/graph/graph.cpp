@@ -52,7 +52,6 @@ const ValueSpec& GraphBuilder::value(int index) const {
 }
 
 const Shape& GraphBuilder::shape(int index) const { return value(index).shape; }
-Dtype GraphBuilder::dtype(int index) const { return value(index).dtype; }
 
 int GraphBuilder::parameter(const std::string& name, const Shape& shape, Init init) {
   for (const auto& other : graph_.parameters_) {

@@ -136,7 +136,6 @@ class GraphBuilder {
   int apply(const OpSpec& spec, const std::vector<int>& inputs, const std::string& name);
 
   [[nodiscard]] const Shape& shape(int value) const;
-  [[nodiscard]] Dtype dtype(int value) const;
   /// Valid until the next node is added. Throws Fault::internal if there is none of that name.
   [[nodiscard]] const Node& node(const std::string& name) const;
   /// The prediction of the last head.

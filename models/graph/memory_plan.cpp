@@ -223,10 +223,4 @@ MemoryPlan plan_memory(const Graph& graph, const Units& units, const std::vector
   return MemoryPlanner(graph, units, backward, reuse, line).plan();
 }
 
-MemoryPlan plan_memory(const Graph& graph, const Units& units, const std::vector<BackwardStep>& backward,
-                       bool reuse) {
-  const Timeline line = backward.empty() ? Timeline{} : make_timeline(graph, units, backward, {0});
-  return plan_memory(graph, units, backward, reuse, line);
-}
-
 }  // namespace lockstep::models

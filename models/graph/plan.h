@@ -54,8 +54,5 @@ struct MemoryPlan {
 [[nodiscard]] MemoryPlan plan_memory(const Graph& graph, const Units& units,
                                      const std::vector<BackwardStep>& backward, bool reuse,
                                      const Timeline& line);
-/// Without recomputation: backward of unit u happens at time 2 U - 1 - u.
-[[nodiscard]] MemoryPlan plan_memory(const Graph& graph, const Units& units,
-                                     const std::vector<BackwardStep>& backward, bool reuse);
 
 }  // namespace lockstep::models

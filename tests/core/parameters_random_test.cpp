@@ -140,7 +140,7 @@ TEST_P(RandomModel, saved_state_is_the_same_from_any_layout_and_loads_into_any_o
   const auto saved = [&](unsigned layout) {
     StateMap map;
     StateWriter writer(map);
-    laid_out(shapes_, layout).save(writer);
+    laid_out(shapes_, layout).save_trained(writer);
     return map;
   };
   const StateMap first = saved(GetParam());
@@ -158,7 +158,7 @@ TEST_P(RandomModel, saved_state_is_the_same_from_any_layout_and_loads_into_any_o
     target.write(name, std::vector<float>(static_cast<std::size_t>(shape.count()), -1.0F));
   }
   EXPECT_NE(target.parameter_hash(), hash);
-  target.load(StateReader(first));
+  target.load_trained(StateReader(first));
   EXPECT_EQ(target.parameter_hash(), hash);
 }
 
@@ -166,13 +166,13 @@ TEST_P(RandomModel, one_lost_slot_in_the_saved_state_is_named) {
   StateMap map;
   StateWriter writer(map);
   auto store = laid_out(shapes_, GetParam());
-  store.save(writer);
+  store.save_trained(writer);
   for (const auto& [name, shape] : shapes_) {
     StateMap broken = map;
     std::erase_if(broken.entries, [&](const auto& entry) { return entry.first == "values/" + name; });
     ASSERT_EQ(broken.entries.size() + 1, map.entries.size()) << name;
     try {
-      store.load(StateReader(broken));
+      store.load_trained(StateReader(broken));
       FAIL() << "loaded without " << name;
     } catch (const Error& error) {
       EXPECT_EQ(error.fault(), Fault::checkpoint);

@@ -156,11 +156,11 @@ TEST(ParameterStore, saved_state_loads_into_any_order) {
   const ParameterStore original = three_slots("abc", false);
   StateMap map;
   StateWriter writer(map);
-  original.save(writer);
+  original.save_trained(writer);
   ParameterStore other = three_slots("cba", true);
   other.write("b", numbers(5, 77));
   other.write("running_mean", numbers(4, 77));
-  other.load(StateReader(map));
+  other.load_trained(StateReader(map));
   EXPECT_EQ(other.parameter_hash(), original.parameter_hash());
   EXPECT_EQ(other.state_hash(), original.state_hash());
   EXPECT_EQ(other.read("b"), numbers(5, -100));
@@ -169,12 +169,12 @@ TEST(ParameterStore, saved_state_loads_into_any_order) {
 TEST(ParameterStore, loading_another_model_is_a_checkpoint_fault) {
   StateMap map;
   StateWriter writer(map);
-  three_slots("abc", false).save(writer);
+  three_slots("abc", false).save_trained(writer);
   ParameterStore missing(SlotLayout({spec("d", {2, 3})}), SlotLayout(), Device{});
   ParameterStore reshaped(SlotLayout({spec("a", {3, 2})}), SlotLayout(), Device{});
   for (ParameterStore* store : {&missing, &reshaped}) {
     try {
-      store->load(StateReader(map));
+      store->load_trained(StateReader(map));
       FAIL() << "must throw";
     } catch (const Error& error) {
       EXPECT_EQ(error.fault(), Fault::checkpoint);

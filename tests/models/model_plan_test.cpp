@@ -9,6 +9,7 @@
 #include "models/graph/executor.h"
 #include "models/graph/plan.h"
 #include "models/ops/reference/backend.h"
+#include "tests/models/plain_memory_plan.h"
 
 namespace lockstep::models::model_plan_test {
 namespace {

@@ -7,6 +7,7 @@
 #include <cstring>
 
 #include "models/ops/reference/backend.h"
+#include "tests/models/plain_memory_plan.h"
 #include "whole_graph.h"
 
 namespace lockstep::models::testing::plan_test {

@@ -334,7 +334,6 @@ TEST(Trials, the_cost_of_a_compressor_has_its_ratio_on_that_many_ranks) {
   EXPECT_EQ(compressor_cost("none", 8).ratio, 1);
   EXPECT_EQ(compressor_cost("bf16", 1).ratio, 2);
   EXPECT_GT(compressor_cost("topk", 2).ratio, 3 * compressor_cost("topk", 8).ratio);
-  EXPECT_DOUBLE_EQ((CompressorCost{1e-9, 4}.exchange_s(1000000, 0.1)), 0.026);
 }
 
 }  // namespace

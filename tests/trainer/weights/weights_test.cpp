@@ -61,7 +61,8 @@ TEST(Weights, checkpoint_state_repeats_every_bit) {
   StateMap saved;
   StateWriter writer(saved);
   StateWriter model = writer.scope("model");
-  from.store.save(model);
+  from.store.save_trained(model);
+  from.store.save_frozen(model);
   const std::string path = scratch("shared.h5");
   write_state_file(path, saved);
   assign_weights({"step-1", open_model_state(path), true}, *into.model, into.store);
@@ -91,7 +92,8 @@ TEST_P(WeightsOfRuns, newest_checkpoint_is_loaded) {
     Checkpoint checkpoint;
     checkpoint.step = static_cast<std::int64_t>(seed);
     StateWriter writer = StateWriter(checkpoint.shared).scope("model");
-    from.store.save(writer);
+    from.store.save_trained(writer);
+    from.store.save_frozen(writer);
     newest = save_checkpoint(run, checkpoint, {}, control);
   }
   const Subject second = make(2);
