@@ -11,9 +11,10 @@
 namespace lockstep::models {
 namespace {
 
-/// Operations per element of the output (forward, backward).
+/// Operations per element (forward, backward).
 struct PerElement {
   double forward, backward;
+  bool of_input = false;  ///< false: per element of the output
 };
 
 template <class Op>
@@ -29,6 +30,14 @@ constexpr PerElement per_element() {
   if constexpr (std::is_same_v<Op, Relu> || std::is_same_v<Op, PositionEmbedding>) return {1, 1};
   if constexpr (std::is_same_v<Op, Add>) return {1, 0};
   if constexpr (std::is_same_v<Op, Embedding>) return {0, 1};
+  if constexpr (std::is_same_v<Op, GlobalAveragePool>) return {1, 1, true};
+  if constexpr (std::is_same_v<Op, SoftmaxCrossEntropy>) return {5, 3, true};
+  if constexpr (std::is_same_v<Op, MeanSquaredError>) return {3, 2, true};
+  if constexpr (std::is_same_v<Op, BinaryCrossEntropy>) return {6, 4, true};
+  if constexpr (std::is_same_v<Op, SmoothL1>) return {4, 3, true};
+  if constexpr (std::is_same_v<Op, BoxDecode>) return {4, 0, true};
+  // Nearly all cells have only an objectness loss, of about one operation per channel.
+  if constexpr (std::is_same_v<Op, BoxLoss>) return {1, 1, true};
   return {0, 0};
 }
 
@@ -49,7 +58,8 @@ struct OpSizes {
 template <class Op>
 Work flops(const Op&, const OpSizes& sizes) {
   constexpr PerElement each = per_element<Op>();
-  return {each.forward * sizes.out_count(), each.backward * sizes.out_count(), 0, 0};
+  const double count = each.of_input ? sizes.in_count() : sizes.out_count();
+  return {each.forward * count, each.backward * count, 0, 0};
 }
 
 double window(const PerAxis& kernel) { return static_cast<double>(product_of(kernel)); }
@@ -91,25 +101,6 @@ Work flops(const MaxPool& op, const OpSizes& sizes) {
 Work flops(const AveragePool& op, const OpSizes& sizes) {
   return {sizes.out_count() * window(op.kernel), sizes.out_count() * window(op.kernel), 0, 0};
 }
-Work flops(const GlobalAveragePool&, const OpSizes& sizes) {
-  return {sizes.in_count(), sizes.in_count(), 0, 0};
-}
-Work flops(const SoftmaxCrossEntropy&, const OpSizes& sizes) {
-  return {5 * sizes.in_count(), 3 * sizes.in_count(), 0, 0};
-}
-Work flops(const MeanSquaredError&, const OpSizes& sizes) {
-  return {3 * sizes.in_count(), 2 * sizes.in_count(), 0, 0};
-}
-Work flops(const BinaryCrossEntropy&, const OpSizes& sizes) {
-  return {6 * sizes.in_count(), 4 * sizes.in_count(), 0, 0};
-}
-Work flops(const BoxDecode&, const OpSizes& sizes) { return {4 * sizes.in_count(), 0, 0, 0}; }
-/// Nearly all cells have only an objectness loss, of about one operation per channel.
-Work flops(const BoxLoss&, const OpSizes& sizes) { return {sizes.in_count(), sizes.in_count(), 0, 0}; }
-Work flops(const SmoothL1&, const OpSizes& sizes) {
-  return {4 * sizes.in_count(), 3 * sizes.in_count(), 0, 0};
-}
-
 double parameter_bytes(const Graph& graph, const Node& node) {
   double count = 0;
   for (int p : node.parameters)
