@@ -11,9 +11,4 @@ void enable_flight_records(const std::string& folder);
 /// "runs/a-1/flight-records"; empty if not set.
 [[nodiscard]] std::string flight_records_directory();
 
-/// Switches recording on (the default) or off, to measure its overhead. While it is off, reports cannot show
-/// this rank's position. Thread-safe.
-void record_calls(bool on) noexcept;
-[[nodiscard]] bool records_calls() noexcept;
-
 }  // namespace lockstep::comm

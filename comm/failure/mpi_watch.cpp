@@ -9,7 +9,6 @@
 #include <thread>
 
 #include "comm/failure/mpi_tags.h"
-#include "comm/flight_records.h"
 #include "comm/patience.h"
 
 namespace lockstep::comm {
@@ -87,7 +86,6 @@ void MpiWatch::stop(bool failed) {
 }
 
 void MpiWatch::publish(int transport, const Position& position) {
-  if (!records_calls()) return;
   const std::lock_guard lock(mutex_);
   recorder_.note(transport, position);
 }

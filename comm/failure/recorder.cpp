@@ -3,7 +3,6 @@
 #include <spdlog/fmt/fmt.h>
 #include <unistd.h>
 
-#include <atomic>
 #include <chrono>
 #include <mutex>
 #include <nlohmann/json.hpp>
@@ -56,7 +55,6 @@ std::string line_of(const Call& call, const WallClock& clock) {
 
 std::mutex directory_mutex;
 std::string record_directory;  // NOLINT(cert-err58-cpp): an empty string does not throw
-std::atomic<bool> recording{true};
 
 }  // namespace
 
@@ -133,8 +131,5 @@ std::string flight_records_directory() {
   const std::lock_guard lock(directory_mutex);
   return record_directory;
 }
-
-void record_calls(bool on) noexcept { recording = on; }
-bool records_calls() noexcept { return recording.load(std::memory_order_relaxed); }
 
 }  // namespace lockstep::comm
