@@ -1,9 +1,9 @@
 #include "launch/shell_text.h"
 
+#include <spdlog/fmt/fmt.h>
+
 #include <algorithm>
-#include <array>
 #include <cctype>
-#include <cstdio>
 
 #include "core/error.h"
 #include "core/excerpt.h"
@@ -25,9 +25,7 @@ std::string escaped(char c) {
   if (c == '\'' || c == '\\') return {'\\', c};
   if (!is_control(c)) return {c};
   if (c == '\n') return "\\n";
-  std::array<char, 5> octal{};
-  std::snprintf(octal.data(), octal.size(), "\\%03o", static_cast<unsigned>(c));
-  return octal.data();
+  return fmt::format("\\{:03o}", static_cast<unsigned>(c));
 }
 
 }  // namespace

@@ -1,7 +1,8 @@
 #include "core/device/memory.h"
 
+#include <spdlog/fmt/fmt.h>
+
 #include <array>
-#include <cstdio>
 #include <utility>
 
 #include "core/device/backends.h"
@@ -82,9 +83,7 @@ std::string bytes_text(std::size_t bytes) {
   std::size_t unit = 0;
   for (; value >= 1023.95 && unit + 1 < kUnits.size(); ++unit)
     value /= 1024;  // 1023.95 would print as 1024.0
-  std::array<char, 32> text{};
-  std::snprintf(text.data(), text.size(), "%.1f %s", value, kUnits[unit]);
-  return text.data();
+  return fmt::format("{:.1f} {}", value, kUnits[unit]);
 }
 
 }  // namespace lockstep

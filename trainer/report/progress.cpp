@@ -1,8 +1,9 @@
 #include "trainer/report/progress.h"
 
+#include <spdlog/fmt/fmt.h>
+
 #include <algorithm>
 #include <cmath>
-#include <cstdio>
 #include <utility>
 
 namespace lockstep::trainer {
@@ -92,14 +93,9 @@ void Progress::load(const StateReader& reader, std::int64_t step) {
 }
 
 std::string duration_text(double seconds) {
-  char text[48];
   const long long whole = std::llround(seconds), minutes = std::llround(seconds / 60);
-  if (whole >= 3600) {
-    std::snprintf(text, sizeof text, "%lldh%02lldm", minutes / 60, minutes % 60);
-  } else {
-    std::snprintf(text, sizeof text, "%lldm%02llds", whole / 60, whole % 60);
-  }
-  return text;
+  if (whole >= 3600) return fmt::format("{}h{:02}m", minutes / 60, minutes % 60);
+  return fmt::format("{}m{:02}s", whole / 60, whole % 60);
 }
 
 double seconds_left(double elapsed_s, std::int64_t first, std::int64_t done, std::int64_t steps) {
