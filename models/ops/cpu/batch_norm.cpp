@@ -88,32 +88,28 @@ class BatchNormKernel final : public CpuKernel {
   }
 
   void run_forward(const Pass& pass) override {
-    const double n = static_cast<double>(folded_.rows);
-    block_moments();
-    for (std::int64_t c = 0; c < folded_.channels; ++c) {
-      const double about = gathered(0, c) / n;
-      mean()[c] = static_cast<float>(wide(0)[c] + about);
-      exchanged(0)[c] = static_cast<float>(std::max(gathered(1, c) - n * about * about, 0.0));
-    }
+    own_moments(exchanged(0));
     finish_forward(pass);
   }
 
-  void block_moments() {
+  /// Sets mean() to this rank's means, and `squares` to the sums of squared differences from them.
+  void own_moments(float* squares) {
     for (std::int64_t c = 0; c < folded_.channels; ++c) wide(0)[c] = static_cast<float>(in<T>()[c]);
     repeat(0);
     for_blocks([&](std::int64_t b) { moments(in<T>(), folded_, b, wide(0), partial(b, 0), partial(b, 1)); });
     gather();
-  }
-
-  void local_moments(const Pass&) {
     const double n = static_cast<double>(folded_.rows);
-    block_moments();
     for (std::int64_t c = 0; c < folded_.channels; ++c) {
       const double about = gathered(0, c) / n;
       mean()[c] = static_cast<float>(wide(0)[c] + about);
-      exchanged(1)[c] = static_cast<float>(std::max(gathered(1, c) - n * about * about, 0.0));
-      exchanged(0)[c] = static_cast<float>(mean()[c] * n);
+      squares[c] = static_cast<float>(std::max(gathered(1, c) - n * about * about, 0.0));
     }
+  }
+
+  void local_moments(const Pass&) {
+    own_moments(exchanged(1));
+    const double n = static_cast<double>(folded_.rows);
+    for (std::int64_t c = 0; c < folded_.channels; ++c) exchanged(0)[c] = static_cast<float>(mean()[c] * n);
   }
   void about_common_mean(const Pass&) {
     for (std::int64_t c = 0; c < folded_.channels; ++c) {
