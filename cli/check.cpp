@@ -11,7 +11,6 @@
 #include "cli/installation.h"
 #include "cli/ranks/container_option.h"
 #include "cli/scale/scale_script.h"
-#include "core/system/path_text.h"
 #include "tools/check/report.h"
 #include "tools/check/trial.h"
 #include "tools/check/verdict.h"

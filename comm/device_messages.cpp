@@ -1,7 +1,5 @@
 #include "comm/device_messages.h"
 
-#include <algorithm>
-#include <optional>
 #include <utility>
 #include <vector>
 

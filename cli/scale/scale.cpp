@@ -4,7 +4,6 @@
 // lockstep scale [OPTIONS] -- train.py [ARGUMENT...]
 //
 // Trains for some steps on each number of ranks, several times in turn, and reports how that scales.
-#include <algorithm>
 #include <filesystem>
 #include <optional>
 

@@ -26,7 +26,6 @@
 #include "slurm/submission/frozen_code.h"
 #include "slurm/submission/submission.h"
 #include "slurm/submission/times.h"
-#include "slurm/sweep.h"
 #include "trainer/files/run_file_names.h"
 
 namespace lockstep::cli {

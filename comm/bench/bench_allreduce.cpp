@@ -1,7 +1,5 @@
 #include "comm/bench/bench_allreduce.h"
 
-#include <spdlog/fmt/fmt.h>
-
 #include <algorithm>
 #include <cstring>
 #include <utility>

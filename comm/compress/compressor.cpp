@@ -1,7 +1,6 @@
 #include "comm/compress/compressor.h"
 
 #include <algorithm>
-#include <cstring>
 #include <string>
 
 #include "comm/compress/cpu/tiles.h"

@@ -1,7 +1,5 @@
 #include "comm/compress/revertible_state.h"
 
-#include <cstring>
-
 #include "comm/compress/kernels.h"
 
 namespace lockstep::comm {

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <cstdlib>
 #include <random>
-#include <string_view>
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>

@@ -3,8 +3,6 @@
 // it: the stream's worker polls, politely.
 #include "comm/transport/mpi_job.h"
 
-#include <spdlog/fmt/fmt.h>
-
 #include <algorithm>
 #include <array>
 #include <optional>

@@ -9,7 +9,6 @@
 #include "core/config/presets.h"
 #include "core/config/setting_value.h"
 #include "core/config/yaml_text.h"
-#include "core/hash.h"
 #include "core/random.h"
 #include "core/system/input_file.h"
 #include "core/text.h"

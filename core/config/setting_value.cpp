@@ -10,7 +10,6 @@
 
 #include "core/config/boolean.h"
 #include "core/config/yaml_text.h"
-#include "core/error.h"
 #include "core/text.h"
 
 namespace lockstep {

@@ -12,7 +12,6 @@
 #include <map>
 #include <string_view>
 #include <utility>
-#include <vector>
 
 #include "core/system/input_file.h"
 

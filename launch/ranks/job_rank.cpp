@@ -17,7 +17,6 @@
 #include "core/system/signals.h"
 #include "launch/ranks/messages.h"
 #include "launch/ranks/signal_queue.h"
-#include "launch/relaunch/launch_watch.h"
 #include "trainer/files/rescue_token.h"
 #include "trainer/files/run_file_names.h"
 #include "trainer/files/stop_file.h"

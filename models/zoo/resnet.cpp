@@ -3,7 +3,6 @@
 // torchvision has them (the stride of a bottleneck in its 3x3 convolution, "v1.5"; torchvision's names).
 #include <spdlog/fmt/fmt.h>
 
-#include <array>
 #include <string>
 #include <vector>
 

@@ -4,7 +4,6 @@
 #include <atomic>
 #include <utility>
 
-#include "comm/collectives.h"
 #include "core/hash.h"
 #include "core/system/output.h"
 #include "trainer/checkpoint/checkpoint_folder.h"

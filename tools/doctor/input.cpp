@@ -23,7 +23,6 @@
 #include "trainer/builtin/training_data.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/setup/input_paths.h"
-#include "trainer/setup/placement.h"
 
 namespace lockstep::doctor {
 namespace {

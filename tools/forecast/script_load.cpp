@@ -1,6 +1,5 @@
 #include "tools/forecast/script_load.h"
 
-#include <algorithm>
 #include <ranges>
 
 #include "launch/script/loop_settings.h"

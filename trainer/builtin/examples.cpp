@@ -4,7 +4,6 @@
 #include <cmath>
 #include <numeric>
 #include <optional>
-#include <sstream>
 
 #include <spdlog/fmt/fmt.h>
 

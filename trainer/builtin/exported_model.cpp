@@ -5,7 +5,6 @@
 
 #include <filesystem>
 #include <map>
-#include <optional>
 
 #include "core/error.h"
 #include "data/hdf5/output_file.h"

@@ -4,7 +4,6 @@
 #include <cstring>
 #include <functional>
 #include <iterator>
-#include <numeric>
 #include <optional>
 #include <set>
 

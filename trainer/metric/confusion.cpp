@@ -1,6 +1,5 @@
 #include "trainer/metric/confusion.h"
 
-#include <algorithm>
 #include <cstddef>
 
 namespace lockstep::trainer {

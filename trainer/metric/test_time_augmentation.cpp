@@ -1,6 +1,5 @@
 #include "trainer/metric/test_time_augmentation.h"
 
-#include <algorithm>
 #include <utility>
 
 #include "core/error.h"

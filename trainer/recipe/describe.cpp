@@ -12,7 +12,6 @@
 #include "trainer/metric/criterion.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/recipe/recipe.h"
-#include "trainer/setup/compression.h"
 #include "trainer/setup/evaluation_settings.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/synchronisation.h"

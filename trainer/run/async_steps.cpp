@@ -1,6 +1,5 @@
 #include "trainer/run/async_steps.h"
 
-#include <algorithm>
 #include <functional>
 #include <utility>
 

@@ -1,7 +1,6 @@
 #include "trainer/setup/parts.h"
 
 #include <algorithm>
-#include <vector>
 
 #include "comm/device_transport.h"
 #include "core/config/config_text.h"

@@ -22,7 +22,6 @@
 #include "trainer/setup/evaluation_settings.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
-#include "trainer/setup/schema.h"
 #include "trainer/setup/synchronisation.h"
 
 namespace lockstep::trainer {

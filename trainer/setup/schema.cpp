@@ -1,7 +1,6 @@
 #include "trainer/setup/schema.h"
 
 #include <iterator>
-#include <string_view>
 #include <utility>
 #include <vector>
 

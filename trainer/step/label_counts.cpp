@@ -1,6 +1,5 @@
 #include "trainer/step/label_counts.h"
 
-#include <algorithm>
 #include <span>
 
 #include "core/device/event_state.h"

@@ -1,7 +1,6 @@
 #include "trainer/step/model_update.h"
 
 #include <algorithm>
-#include <variant>
 
 namespace lockstep::trainer {
 

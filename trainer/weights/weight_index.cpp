@@ -2,7 +2,6 @@
 // shard of every tensor.
 #include <spdlog/fmt/fmt.h>
 
-#include <algorithm>
 #include <filesystem>
 #include <iterator>
 #include <map>

@@ -5,7 +5,6 @@
 
 #include <algorithm>
 #include <cstring>
-#include <span>
 #include <variant>
 #include <vector>
 
@@ -14,7 +13,6 @@
 #include "models/ops/cpu/dnnl_compat.h"
 #include "models/ops/cpu/kernels.h"
 #include "models/ops/cpu/rowwise.h"
-#include "models/ops/cpu/storage.h"
 
 namespace lockstep::models {
 namespace {

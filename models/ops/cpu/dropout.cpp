@@ -2,7 +2,6 @@
 // forward to backward. Images hold it in storage order.
 #include "models/ops/dropout_mask.h"
 
-#include <algorithm>
 #include <string>
 #include <vector>
 

@@ -2,7 +2,6 @@
 // row of channels, so the inner loops are plain vectors. Max pooling remembers the winner's position in its
 // window.
 #include <algorithm>
-#include <limits>
 #include <vector>
 
 #include "models/ops/cpu/element.h"

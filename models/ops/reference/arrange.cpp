@@ -1,6 +1,5 @@
 // Operations that move or add elements: add, concat, flatten, the parameter-free shortcut of ResNet, resize.
 #include <algorithm>
-#include <array>
 
 #include "models/ops/reference/kernel_base.h"
 #include "models/ops/reference/kernels.h"

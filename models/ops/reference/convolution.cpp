@@ -1,7 +1,6 @@
 // Convolution and its adjoint. A convolution is a set of taps: triples (output element, input element,
 // weight). Forward, weight gradient and input gradient are the same loop over taps with the roles exchanged,
 // and a transposed convolution is the convolution from its output to its input run backwards.
-#include <algorithm>
 
 #include "models/ops/reference/kernel_base.h"
 #include "models/ops/reference/kernels.h"

@@ -1,8 +1,6 @@
 // Convolutions by oneDNN in layouts that this backend stores.
 #include "models/ops/cpu/convolution/convolution_plan.h"
 
-#include <spdlog/fmt/fmt.h>
-
 #include <algorithm>
 #include <optional>
 
