@@ -14,20 +14,12 @@ constexpr Setting kAutoSettings[] = {
      "cache autotuning results in $XDG_CACHE_HOME/lockstep, keyed by model, hosts and ranks"},
 };
 
-class Unchosen final : public Schedule {
+class Unchosen final : public DerivedSchedule {
  public:
-  Plan plan(int rank, const Topology& topology, std::int64_t count) const override {
-    return like_->plan(rank, topology, count);
-  }
-  Cost stated_cost(int rank, const Topology& topology, std::int64_t count) const override {
-    return like_->stated_cost(rank, topology, count);
-  }
-  std::string_view name() const noexcept override { return like_->name(); }
-  bool shared() const noexcept override { return like_->shared(); }
+  Unchosen() : DerivedSchedule(schedule_called("shared")) {}
+  std::string_view name() const noexcept override { return base().name(); }
+  bool shared() const noexcept override { return base().shared(); }
   bool layout_invariant() const noexcept override { return false; }
-
- private:
-  std::unique_ptr<Schedule> like_ = schedule_called("shared");
 };
 
 }  // namespace

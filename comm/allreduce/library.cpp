@@ -5,22 +5,12 @@
 namespace lockstep::comm {
 namespace {
 
-class Library final : public Schedule {
+class Library final : public DerivedSchedule {
  public:
-  explicit Library(std::unique_ptr<Schedule> own) : own_(std::move(own)) {}
-
-  Plan plan(int rank, const Topology& topology, std::int64_t count) const override {
-    return own_->plan(rank, topology, count);
-  }
-  Cost stated_cost(int rank, const Topology& topology, std::int64_t count) const override {
-    return own_->stated_cost(rank, topology, count);
-  }
+  using DerivedSchedule::DerivedSchedule;
   std::string_view name() const noexcept override { return "library all-reduce"; }
   bool library() const noexcept override { return true; }
   bool layout_invariant() const noexcept override { return false; }
-
- private:
-  std::unique_ptr<Schedule> own_;
 };
 
 }  // namespace

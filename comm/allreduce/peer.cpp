@@ -22,23 +22,17 @@ constexpr Setting kPeerSettings[] = {
      "[1,128]"},
 };
 
-class Peer final : public Schedule {
+class Peer final : public DerivedSchedule {
  public:
-  Peer(std::unique_ptr<Schedule> plans, const PeerSums& sums) : plans_(std::move(plans)), sums_(sums) {}
+  Peer(std::unique_ptr<Schedule> plans, const PeerSums& sums)
+      : DerivedSchedule(std::move(plans)), sums_(sums) {}
 
-  Plan plan(int rank, const Topology& topology, std::int64_t count) const override {
-    return plans_->plan(rank, topology, count);
-  }
-  Cost stated_cost(int rank, const Topology& topology, std::int64_t count) const override {
-    return plans_->stated_cost(rank, topology, count);
-  }
   std::string_view name() const noexcept override { return "peer all-reduce"; }
   bool shared() const noexcept override { return true; }
-  bool layout_invariant() const noexcept override { return plans_->layout_invariant(); }
+  bool layout_invariant() const noexcept override { return base().layout_invariant(); }
   const PeerSums* peer() const noexcept override { return &sums_; }
 
  private:
-  std::unique_ptr<Schedule> plans_;
   PeerSums sums_;
 };
 

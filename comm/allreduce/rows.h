@@ -4,6 +4,7 @@
 
 #include <memory>
 #include <span>
+#include <utility>
 
 #include "comm/allreduce/schedule.h"
 
@@ -40,6 +41,24 @@ namespace lockstep::comm {
 [[nodiscard]] Cost one_shot_cost(int ranks, std::int64_t count);
 [[nodiscard]] Plan two_shot_plan(int rank, int ranks, std::int64_t count);
 [[nodiscard]] Cost two_shot_cost(int rank, int ranks, std::int64_t count);
+
+/// A schedule that has the plans of another.
+class DerivedSchedule : public Schedule {
+ public:
+  explicit DerivedSchedule(std::unique_ptr<Schedule> base) : base_(std::move(base)) {}
+  [[nodiscard]] Plan plan(int rank, const Topology& topology, std::int64_t count) const final {
+    return base_->plan(rank, topology, count);
+  }
+  [[nodiscard]] Cost stated_cost(int rank, const Topology& topology, std::int64_t count) const final {
+    return base_->stated_cost(rank, topology, count);
+  }
+
+ protected:
+  [[nodiscard]] const Schedule& base() const noexcept { return *base_; }
+
+ private:
+  std::unique_ptr<Schedule> base_;
+};
 
 /// Returns how many blocks of `block` elements hold `elements`.
 [[nodiscard]] constexpr std::int64_t blocks_in(std::int64_t elements, std::int64_t block) noexcept {
