@@ -30,12 +30,9 @@ constexpr std::uint64_t scramble(std::uint64_t z) noexcept {
   return z ^ (z >> 31);
 }
 
-/// The upper 64 bits of a 128-bit product, from 32-bit halves.
+/// The upper 64 bits of a 128-bit product.
 constexpr std::uint64_t multiply_high(std::uint64_t a, std::uint64_t b) noexcept {
-  const std::uint64_t mid =
-      static_cast<std::uint64_t>(high(a)) * low(b) + high(static_cast<std::uint64_t>(low(a)) * low(b));
-  const std::uint64_t cross = static_cast<std::uint64_t>(low(a)) * high(b) + low(mid);
-  return static_cast<std::uint64_t>(high(a)) * high(b) + high(mid) + high(cross);
+  return static_cast<std::uint64_t>(__uint128_t{a} * b >> 64);
 }
 
 /// Blocks that are computed side by side, word by word, so that the compiler makes vector code of the rounds.
