@@ -38,6 +38,8 @@ template <class T>
 
 /// `count` numbers converted to f32.
 void to_floats(const std::byte* from, Dtype dtype, std::size_t count, float* into);
+/// The same to f64. A missing integer keeps its value.
+void to_doubles(const std::byte* from, Dtype dtype, std::size_t count, double* into);
 
 /// The sentinel for a missing element.
 template <class T>
@@ -58,8 +60,6 @@ inline constexpr T kMissing = std::is_integral_v<T> ? std::numeric_limits<T>::mi
   return dtype == Dtype::f64 || dtype == Dtype::f32 || dtype == Dtype::f16 || dtype == Dtype::bf16;
 }
 
-/// The missing-value sentinel of `dtype`, for the attribute _FillValue; null if it has none.
-[[nodiscard]] const void* missing_mark(Dtype dtype);
 /// How many elements of `count` samples are missing.
 [[nodiscard]] std::int64_t count_missing(const TensorSpec& tensor, const std::byte* samples,
                                          std::int64_t count);

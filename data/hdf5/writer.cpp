@@ -13,6 +13,7 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
+#include "core/vector/cpu/dtypes.h"
 #include "data/elements.h"
 #include "data/grid.h"
 #include "data/hdf5/hdf5_file.h"
@@ -129,8 +130,10 @@ struct SetWriter::State {
       if (!tensor.units.empty()) file->set_attribute(path, "units", tensor.units);
       if (!tensor.standard_name.empty()) file->set_attribute(path, "standard_name", tensor.standard_name);
       if (tensor.grid) file->set_attribute(path, kGridAttribute, grid_to_text(*tensor.grid));
-      const void* mark = tensor.missing ? missing_mark(tensor.dtype) : nullptr;
-      if (mark != nullptr) file->set_attribute(path, "_FillValue", tensor.dtype, mark);
+      vector::with_dtype(tensor.dtype, [&]<class T>(T*) {
+        if constexpr (std::is_signed_v<T>)  // f64, f32, i64 and i32
+          if (tensor.missing) file->set_attribute(path, "_FillValue", tensor.dtype, &kMissing<T>);
+      });
     }
   }
 

@@ -58,9 +58,7 @@ std::string one_line(std::string text) {
 }
 
 bool is_class_label(const std::string& name, const Hdf5Storage& storage) {
-  const bool whole = storage.dtype == Dtype::u8 || storage.dtype == Dtype::u16 ||
-                     storage.dtype == Dtype::i32 || storage.dtype == Dtype::i64;
-  return whole && storage.shape.rank() == 1 && (name == "label" || name == "labels");
+  return !is_float(*storage.dtype) && storage.shape.rank() == 1 && (name == "label" || name == "labels");
 }
 
 /// "0: 12, 1: 9".
@@ -189,8 +187,7 @@ class Description {
       const std::int64_t count = std::min(block, rows - first);
       values.resize(static_cast<std::size_t>(count * row));
       reader->read(first, count, stored.data());
-      for (std::size_t i = 0; i < values.size(); ++i)
-        values[i] = element_as<double>(stored.data(), *storage.dtype, i);
+      to_doubles(stored.data(), *storage.dtype, values.size(), values.data());
       range.add(values);
       if (!is_class_label(name, storage) || counts.size() > kMostClasses) continue;
       for (const double value : values) ++counts[static_cast<std::int64_t>(value)];

@@ -15,6 +15,7 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
+#include "core/vector/cpu/dtypes.h"
 #include "data/elements.h"
 #include "data/hdf5/origins.h"
 #include "data/image/image_depth.h"
@@ -56,39 +57,16 @@ Shape coarse_shape(const Shape& field, std::int64_t factor) {
   return Shape(extents);
 }
 
-template <class T>
-bool keep_as(double value, std::byte* into) {
-  if constexpr (std::is_integral_v<T>) {
-    const bool fits = std::nearbyint(value) == value &&
-                      value >= static_cast<double>(std::numeric_limits<T>::min()) &&
-                      value <= static_cast<double>(std::numeric_limits<T>::max());
-    if (!fits) return false;
-  }
-  *reinterpret_cast<T*>(into) = static_cast<T>(value);
-  return true;
-}
-
 /// Writes a number in another type; false when the type has no such number.
 bool keep(double value, Dtype dtype, std::byte* into) {
-  switch (dtype) {
-    case Dtype::f64:
-      return keep_as<double>(value, into);
-    case Dtype::f32:
-      return keep_as<float>(value, into);
-    case Dtype::f16:
-      return keep_as<F16>(value, into);
-    case Dtype::bf16:
-      return keep_as<Bf16>(value, into);
-    case Dtype::i64:
-      return keep_as<std::int64_t>(value, into);
-    case Dtype::i32:
-      return keep_as<std::int32_t>(value, into);
-    case Dtype::u16:
-      return keep_as<std::uint16_t>(value, into);
-    case Dtype::u8:
-      return keep_as<std::uint8_t>(value, into);
-  }
-  return false;
+  bool fits = true;
+  vector::with_dtype(dtype, [&]<class T>(T*) {
+    if constexpr (std::is_integral_v<T>)
+      fits = std::nearbyint(value) == value && value >= static_cast<double>(std::numeric_limits<T>::min()) &&
+             value <= static_cast<double>(std::numeric_limits<T>::max());
+    if (fits) *reinterpret_cast<T*>(into) = static_cast<T>(value);
+  });
+  return fits;
 }
 
 /// Returns the largest value of the first samples.

@@ -4,7 +4,6 @@
 #include <atomic>
 #include <cmath>
 #include <cstdio>
-#include <cstring>
 #include <optional>
 
 #include <spdlog/fmt/fmt.h>
@@ -26,10 +25,6 @@ namespace {
 /// Bounds a thread's scratch memory, however large the microbatch is.
 constexpr std::size_t kReadTogetherBytes = 8 << 20;
 
-bool is_integer(Dtype dtype) {
-  return dtype == Dtype::i64 || dtype == Dtype::i32 || dtype == Dtype::u16 || dtype == Dtype::u8;
-}
-
 /// Whether the stored values would overflow f32, or lose their variation in it, as timestamps do.
 bool needs_doubles(Dtype dtype, const Normalisation& normalisation) {
   constexpr double kWidest = 1e30;
@@ -48,7 +43,7 @@ class SamplesWithTargets final : public Assembler {
         own_future_(forecasts_itself(dataset, settings)),
         ignored_(ignored_label(dataset, settings)) {
     choose(settings);
-    const bool labels = (is_integer(target().dtype) || target().boxes) && !own_future_;
+    const bool labels = (!is_float(target().dtype) || target().boxes) && !own_future_;
     classes_ = labels ? classes_of(dataset, settings) : 0;
     if (labels && classes_ < 1) {
       throw Error(Fault::config,

@@ -13,39 +13,6 @@ namespace {
 /// Numbers pass through f64 in blocks that stay in the first-level cache.
 constexpr std::size_t kUnpacked = 1024;
 
-template <class T>
-void widen(const std::byte* from, std::size_t first, std::size_t count, double* into) {
-  const T* values = reinterpret_cast<const T*>(from) + first;
-  for (std::size_t i = 0; i < count; ++i) {
-    if constexpr (sizeof(T) == 2 && !std::is_integral_v<T>) {
-      into[i] = static_cast<double>(static_cast<float>(values[i]));
-    } else {
-      into[i] = static_cast<double>(values[i]);
-    }
-  }
-}
-
-void widen(const std::byte* from, Dtype dtype, std::size_t first, std::size_t count, double* into) {
-  switch (dtype) {
-    case Dtype::f64:
-      return widen<double>(from, first, count, into);
-    case Dtype::f32:
-      return widen<float>(from, first, count, into);
-    case Dtype::bf16:
-      return widen<Bf16>(from, first, count, into);
-    case Dtype::f16:
-      return widen<F16>(from, first, count, into);
-    case Dtype::i64:
-      return widen<std::int64_t>(from, first, count, into);
-    case Dtype::i32:
-      return widen<std::int32_t>(from, first, count, into);
-    case Dtype::u16:
-      return widen<std::uint16_t>(from, first, count, into);
-    case Dtype::u8:
-      return widen<std::uint8_t>(from, first, count, into);
-  }
-}
-
 /// NaN marks what is missing. Every loop is simple, so that it becomes vector code.
 void unpack(const Packing& packing, double* values, std::size_t count) {
   const double none = kMissing<double>;
@@ -100,7 +67,7 @@ class UnpackingReader final : public RowReader {
     double values[kUnpacked];
     for (std::size_t at = 0; at < all; at += kUnpacked) {
       const std::size_t block = std::min(kUnpacked, all - at);
-      widen(rows.data(), from_, at, block, values);
+      to_doubles(rows.data() + at * size_of(from_), from_, block, values);
       unpack(packing_, values, block);
       store(values, block, into_, into, at);
     }
