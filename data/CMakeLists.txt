@@ -13,6 +13,8 @@ lockstep_library(
           name_words.cpp
           split_names.cpp
           tensor_names.cpp
+          source.cpp
+          split.cpp
           annotations/annotations.cpp
           annotations/box_columns.cpp
           annotations/box_converter.cpp
@@ -55,6 +57,11 @@ lockstep_library(
           image/split_folders.cpp
           image/tidy_tree.cpp
           loader/read_summary.cpp
+          loader/dataset_source.cpp
+          loader/loader.cpp
+          loader/loader_settings.cpp
+          loader/sample_inputs.cpp
+          loader/store_images.cpp
           import/copy_sources.cpp
           import/gathered_constants.cpp
           import/gathered_splits.cpp
@@ -67,6 +74,8 @@ lockstep_library(
           import/import_text.cpp
           import/info_reading.cpp
           import/tools.cpp
+          import/info.cpp
+          import/labelled_images.cpp
           inference/sample_schema.cpp
           inference/unlabelled_images.cpp
           inference/unlabelled_rows.cpp
@@ -80,6 +89,7 @@ lockstep_library(
           io/zip_archive.cpp
           schema/boxes/box_targets.cpp
           schema/boxes/labelled_share.cpp
+          schema/boxes/original_rows.cpp
           schema/converted_rows.cpp
           schema/files/file_survey.cpp
           schema/files/contents_hint.cpp
@@ -104,14 +114,13 @@ lockstep_library(
           table/plan.cpp
           table/schema.cpp
           text/tokenizer_json.cpp
+          text/token_header.cpp
   HOT boxes.cpp
       elements.cpp
       numbers.cpp
       prefetching_loader.cpp
       resample.cpp
       sampler.cpp
-      source.cpp
-      split.cpp
       annotations/json_records.cpp
       annotations/xml_elements.cpp
       hdf5/chunk_boxes.cpp
@@ -124,8 +133,6 @@ lockstep_library(
       import/import_cifar.cpp
       import/import_table.cpp
       import/import_tokens.cpp
-      import/info.cpp
-      import/labelled_images.cpp
       import/noise.cpp
       import/weather.cpp
       import/weather_boxes.cpp
@@ -139,21 +146,15 @@ lockstep_library(
       loader/assemble_samples.cpp
       loader/assemble_tokens.cpp
       loader/augment.cpp
-      loader/dataset_source.cpp
-      loader/loader.cpp
-      loader/loader_settings.cpp
       loader/missing.cpp
       loader/move_boxes.cpp
-      loader/sample_inputs.cpp
       loader/sample_views.cpp
-      loader/store_images.cpp
       loader/transform.cpp
       schema/boxes/box_format.cpp
       schema/check_labels.cpp
       schema/class_labels.cpp
       schema/hdf5_dataset.cpp
       schema/layout.cpp
-      schema/boxes/original_rows.cpp
       schema/boxes/read_boxes.cpp
       schema/read_inputs.cpp
       schema/stacked_tensor.cpp
@@ -173,7 +174,6 @@ lockstep_library(
       text/text_reader.cpp
       text/text_writer.cpp
       text/token_file.cpp
-      text/token_header.cpp
       text/tokenizer.cpp
       text/decomposition.cpp
       text/label_text.cpp

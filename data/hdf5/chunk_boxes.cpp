@@ -108,11 +108,11 @@ BoxExtents grown_chunk(const Hdf5Storage& storage, std::size_t bytes) {
 /// The file holds the boxes of one layer, one after the other.
 class SpillingReader final : public RowReader {
  public:
-  SpillingReader(Hdf5Array array, const SequentialReading& how)
+  SpillingReader(Hdf5Array array, const std::string& output, std::size_t memory_bytes)
       : array_(std::move(array)),
         placer_(array_.storage()),
-        step_(grown_chunk(array_.storage(), how.memory_bytes / 4)),
-        directory_(std::filesystem::absolute(how.output).parent_path()) {}
+        step_(grown_chunk(array_.storage(), memory_bytes / 4)),
+        directory_(std::filesystem::absolute(output).parent_path()) {}
 
   void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
     const std::scoped_lock hold(lock_);
@@ -233,8 +233,9 @@ void read_layers(const Hdf5Array& array, std::int64_t first, std::int64_t count,
   }
 }
 
-std::unique_ptr<RowReader> make_spilling_reader(Hdf5Array array, const SequentialReading& how) {
-  return std::make_unique<SpillingReader>(std::move(array), how);
+std::unique_ptr<RowReader> make_spilling_reader(Hdf5Array array, const std::string& output,
+                                                std::size_t memory_bytes) {
+  return std::make_unique<SpillingReader>(std::move(array), output, memory_bytes);
 }
 
 }  // namespace lockstep::data

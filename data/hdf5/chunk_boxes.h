@@ -5,9 +5,11 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <string>
 #include <vector>
 
-#include "data/hdf5/row_reader.h"
+#include "data/hdf5/hdf5_file.h"
+#include "data/hdf5/rows.h"
 
 namespace lockstep::data {
 
@@ -22,8 +24,10 @@ namespace lockstep::data {
 /// Like Hdf5Array::read_rows() in the stored dtype, but decompresses whole layers without the library's lock.
 void read_layers(const Hdf5Array& array, std::int64_t first, std::int64_t count, std::byte* into);
 
-/// A reader that decompresses the current layer into an unlinked file, so that reading the rows in order
-/// decompresses each chunk once, in bounded memory. Reading throws Fault::data if the disk is full.
-[[nodiscard]] std::unique_ptr<RowReader> make_spilling_reader(Hdf5Array array, const SequentialReading& how);
+/// A reader that decompresses the current layer into an unlinked file in the directory of `output`, so that
+/// reading the rows in order decompresses each chunk once, in bounded memory. Reading throws Fault::data if
+/// the disk is full.
+[[nodiscard]] std::unique_ptr<RowReader> make_spilling_reader(Hdf5Array array, const std::string& output,
+                                                              std::size_t memory_bytes);
 
 }  // namespace lockstep::data

@@ -209,7 +209,7 @@ std::unique_ptr<RowReader> make_row_reader(const Hdf5File& file, const std::stri
   const std::int64_t depth = storage.layout == Hdf5Layout::chunked ? storage.chunk[0] : 1;
   const auto layer_rows = static_cast<std::size_t>(std::min(depth, storage.shape[0]));
   if (sequential && layer_rows > 1 && layer_rows * row_bytes(storage) > sequential->memory_bytes)
-    return make_spilling_reader(std::move(array), *sequential);
+    return make_spilling_reader(std::move(array), sequential->output, sequential->memory_bytes);
   return std::make_unique<BlockReader>(std::move(array), sequential && depth > 1 ? depth : rows, cache);
 }
 

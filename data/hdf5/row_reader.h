@@ -18,6 +18,7 @@
 #include <vector>
 
 #include "data/hdf5/hdf5_file.h"
+#include "data/hdf5/rows.h"
 
 namespace lockstep::data {
 
@@ -58,16 +59,6 @@ class BlockCache {
   std::map<Key, std::list<Entry>::iterator> where_;
   std::size_t budget_bytes_;
   std::size_t bytes_ = 0;
-};
-
-class RowReader {
- public:
-  virtual ~RowReader() = default;
-  /// Copies rows [first, first + count) in the dataset's dtype. Thread-safe. Throws Fault::data naming the
-  /// dataset.
-  virtual void read(std::int64_t first, std::int64_t count, std::byte* into) const = 0;
-  /// What reading one row unpacks of the dataset; 0: the row alone.
-  [[nodiscard]] virtual std::size_t block_bytes() const { return 0; }
 };
 
 /// The fastest reader that the dataset's layout allows. `cache` must outlive it. Throws Fault::data when the

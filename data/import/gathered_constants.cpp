@@ -6,7 +6,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
-#include "data/hdf5/memory_rows.h"
+#include "data/hdf5/rows.h"
 #include "data/import/gathering.h"
 #include "data/numbers.h"
 #include "data/schema/converted_rows.h"

@@ -6,7 +6,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "data/hdf5/hdf5_file.h"
-#include "data/hdf5/memory_rows.h"
+#include "data/hdf5/rows.h"
 #include "data/schema/stored_tensor.h"
 
 namespace lockstep::data {
