@@ -1,20 +1,16 @@
 #include "data/hdf5/chunk_boxes.h"
 
 #include <algorithm>
-#include <cerrno>
-#include <cstdio>
-#include <cstdlib>
 #include <cstring>
-#include <filesystem>
 #include <mutex>
+#include <optional>
 #include <utility>
-
-#include <unistd.h>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
 #include "data/hdf5/hdf5_filters.h"
+#include "data/io/spool.h"
 
 namespace lockstep::data {
 namespace {
@@ -112,74 +108,44 @@ class SpillingReader final : public RowReader {
       : array_(std::move(array)),
         placer_(array_.storage()),
         step_(grown_chunk(array_.storage(), memory_bytes / 4)),
-        directory_(std::filesystem::absolute(output).parent_path()) {}
+        directory_(existing_directory_of(output)) {}
 
   void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
     const std::scoped_lock hold(lock_);
     for (std::int64_t row = first; row < first + count; ++row, into += placer_.row_bytes()) {
       const std::int64_t skip = row % step_.front();
       if (boxes_.empty() || boxes_.front().corner.front() != row - skip) spill(row - skip);
-      std::int64_t offset = 0;
+      std::size_t offset = 0;
       for (Hdf5Box slice : boxes_) {
-        const std::int64_t rows = std::exchange(slice.extents.front(), 1);
+        const auto rows = static_cast<std::size_t>(std::exchange(slice.extents.front(), 1));
         const std::size_t bytes = box_bytes(slice.extents, *array_.storage().dtype);
-        if (::fseeko(file_.get(), offset + skip * static_cast<std::int64_t>(bytes), SEEK_SET) != 0 ||
-            std::fread(buffer_.data(), 1, bytes, file_.get()) != bytes)
-          throw failure();
+        layer_->read(offset + static_cast<std::size_t>(skip) * bytes, std::span(buffer_).first(bytes));
         placer_.place(slice, slice.extents, buffer_.data(), into);
-        offset += rows * static_cast<std::int64_t>(bytes);
+        offset += rows * bytes;
       }
     }
   }
 
  private:
-  struct Closer {
-    void operator()(std::FILE* file) const { std::fclose(file); }
-  };
-
-  void create_file() const {
-    std::error_code unknown;
-    while (!std::filesystem::exists(directory_, unknown) && directory_.has_relative_path())
-      directory_ = directory_.parent_path();
-    std::string path = directory_ / ".lockstep-chunks-XXXXXX";
-    const int descriptor = ::mkstemp(path.data());
-    if (descriptor < 0) throw failure();
-    ::unlink(path.c_str());
-    file_.reset(::fdopen(descriptor, "w+"));
-    if (!file_) throw failure();
-  }
-
   void spill(std::int64_t first) const {
     const Hdf5Storage& storage = array_.storage();
     boxes_.clear();
-    if (!file_) create_file();
-    if (::fseeko(file_.get(), 0, SEEK_SET) != 0) throw failure();
+    layer_.emplace(directory_, 0);
     buffer_.resize(box_bytes(step_, *storage.dtype));
     auto boxes = tile_rows(storage.shape, first, std::min(step_.front(), storage.shape[0] - first), step_);
     for (const Hdf5Box& box : boxes) {
       array_.read_box(box, buffer_.data());
-      const std::size_t bytes = box_bytes(box.extents, *storage.dtype);
-      if (std::fwrite(buffer_.data(), 1, bytes, file_.get()) != bytes) throw failure();
+      layer_->append(std::span(buffer_).first(box_bytes(box.extents, *storage.dtype)));
     }
-    if (std::fflush(file_.get()) != 0) throw failure();
     boxes_ = std::move(boxes);
-  }
-
-  [[nodiscard]] Error failure() const {
-    const std::string reason = std::strerror(errno);
-    return {Fault::data,
-            fmt::format("cannot use a temporary file in '{}' to rechunk {}: {}", directory_.string(),
-                        array_.where(), reason),
-            fmt::format("write the output to a directory with {} MB of additional free space",
-                        step_.front() * placer_.row_bytes() / 1'000'000 + 1)};
   }
 
   Hdf5Array array_;
   BoxPlacer placer_;
   BoxExtents step_;
+  std::string directory_;
   mutable std::mutex lock_;  ///< guards the following
-  mutable std::filesystem::path directory_;
-  mutable std::unique_ptr<std::FILE, Closer> file_;
+  mutable std::optional<Spool> layer_;
   mutable std::vector<Hdf5Box> boxes_;
   mutable std::vector<std::byte> buffer_;
 };

@@ -14,6 +14,7 @@
 #include "data/import/accounting.h"
 #include "data/import/import_samples.h"
 #include "data/import/tools.h"
+#include "data/io/spool.h"
 #include "data/schema/files/contents_hint.h"
 #include "data/split_names.h"
 #include "data/tensor_names.h"
@@ -201,14 +202,6 @@ std::vector<std::string> source_notes(const std::vector<NumpyArray>& arrays) {
   return notes;
 }
 
-/// The nearest existing folder above the output: its file system has room for data sets.
-std::string scratch_folder(const std::string& output) {
-  fs::path folder = fs::absolute(output).parent_path();
-  for (std::error_code ignored; folder.has_relative_path() && !fs::is_directory(folder, ignored);)
-    folder = folder.parent_path();
-  return folder.string();
-}
-
 Written import_numpy(const Options& settings) {
   SkippedInputs skipped;
   const std::vector<std::string> labels = numpy_files(settings.texts("labels"), skipped);
@@ -236,7 +229,7 @@ Written import_numpy(const Options& settings) {
     return true;
   });
 
-  const NumpyCopy copy(arrays, scratch_folder(settings.text("output")));
+  const NumpyCopy copy(arrays, existing_directory_of(settings.text("output")));
   const std::string inputs = abbreviated_list(settings.texts("input"));
   const auto with_input_names = [&](std::string message) {
     for (auto at = message.find(copy.path()); at != std::string::npos;

@@ -32,24 +32,27 @@ void Spool::fail() const {
 }
 
 void Spool::append(std::span<const std::byte> bytes) {
+  if (tail_.size() + bytes.size() > memory_bytes_) {
+    spill(tail_);
+    tail_.clear();
+  }
+  if (bytes.size() > memory_bytes_) return spill(bytes);
   tail_.insert(tail_.end(), bytes.begin(), bytes.end());
-  if (tail_.size() > memory_bytes_) spill();
 }
 
-void Spool::spill() {
+void Spool::spill(std::span<const std::byte> bytes) {
   if (descriptor_ < 0) {
     std::string path = directory_ + "/lockstep-spool-XXXXXX";
     descriptor_ = ::mkostemp(path.data(), O_CLOEXEC);
     if (descriptor_ < 0) fail();
     ::unlink(path.c_str());
   }
-  for (std::span<const std::byte> rest = tail_; !rest.empty();) {
+  for (std::span<const std::byte> rest = bytes; !rest.empty();) {
     const ssize_t written = ::write(descriptor_, rest.data(), rest.size());
     if (written < 0 && errno != EINTR) fail();
     if (written > 0) rest = rest.subspan(static_cast<std::size_t>(written));
   }
-  spilled_ += tail_.size();
-  tail_.clear();
+  spilled_ += bytes.size();
 }
 
 void Spool::read(std::size_t offset, std::span<std::byte> into) const {
@@ -62,6 +65,14 @@ void Spool::read(std::size_t offset, std::span<std::byte> into) const {
   }
   if (!into.empty())
     std::ranges::copy(std::span(tail_).subspan(offset - spilled_, into.size()), into.begin());
+}
+
+std::string existing_directory_of(const std::string& output) {
+  std::filesystem::path folder = std::filesystem::absolute(output).parent_path();
+  for (std::error_code unknown;
+       folder.has_relative_path() && !std::filesystem::is_directory(folder, unknown);)
+    folder = folder.parent_path();
+  return folder;
 }
 
 }  // namespace lockstep::data

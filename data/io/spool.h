@@ -24,7 +24,7 @@ class Spool {
   [[nodiscard]] std::size_t size() const noexcept { return spilled_ + tail_.size(); }
 
  private:
-  void spill();
+  void spill(std::span<const std::byte> bytes);
   [[noreturn]] void fail() const;
 
   std::string directory_;
@@ -33,5 +33,9 @@ class Spool {
   std::vector<std::byte> tail_;  ///< those that follow them
   int descriptor_ = -1;
 };
+
+/// The nearest existing directory above an output file. Its file system has room for temporary copies of
+/// data.
+[[nodiscard]] std::string existing_directory_of(const std::string& output);
 
 }  // namespace lockstep::data
