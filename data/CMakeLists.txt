@@ -90,7 +90,6 @@ lockstep_library(
           schema/boxes/box_targets.cpp
           schema/boxes/labelled_share.cpp
           schema/boxes/original_rows.cpp
-          schema/converted_rows.cpp
           schema/files/file_survey.cpp
           schema/files/contents_hint.cpp
           schema/files/several_parts.cpp
@@ -153,6 +152,7 @@ lockstep_library(
       schema/boxes/box_format.cpp
       schema/check_labels.cpp
       schema/class_labels.cpp
+      schema/converted_rows.cpp
       schema/hdf5_dataset.cpp
       schema/layout.cpp
       schema/boxes/read_boxes.cpp

@@ -53,22 +53,15 @@ class ContiguousReader final : public RowReader {
   OffsetFile file_;
 };
 
-/// A dataset that is one sample and needs decoding.
-class WholeReader final : public RowReader {
- public:
-  explicit WholeReader(Hdf5Array array) : array_(std::move(array)) {}
-
-  void read(std::int64_t, std::int64_t count, std::byte* into) const override {
-    const Shape& shape = array_.storage().shape;
-    if (count > 0) read_layers(array_, 0, shape.rank() == 0 ? 1 : shape[0], into);
-  }
-
- private:
-  Hdf5Array array_;
-};
+/// Whether chunks hold whole rows, and decode_chunk() supports them. Each chunk is then a block.
+bool chunks_decodable(const Hdf5Storage& storage) {
+  const auto& shape = storage.shape.extents();
+  const auto& chunk = storage.chunk.extents();
+  return can_decode_chunks(storage) && std::equal(shape.begin() + 1, shape.end(), chunk.begin() + 1);
+}
 
 /// Blocks of rows, decoded whole and kept in the cache.
-class BlockReader : public RowReader {
+class BlockReader final : public RowReader {
  public:
   BlockReader(Hdf5Array array, std::int64_t block_rows, BlockCache& cache)
       : array_(std::move(array)),
@@ -95,9 +88,15 @@ class BlockReader : public RowReader {
     return static_cast<std::size_t>(block_rows_) * row_bytes_;
   }
 
- protected:
-  [[nodiscard]] virtual std::vector<std::byte> load(std::int64_t number) const {
+ private:
+  [[nodiscard]] std::vector<std::byte> load(std::int64_t number) const {
     const std::int64_t first = number * block_rows_;
+    if (chunks_decodable(array_.storage())) {
+      std::vector<std::int64_t> corner(array_.storage().shape.extents().size(), 0);
+      corner.front() = first;
+      // For a chunk that was never written, the library knows the fill value.
+      if (auto chunk = decode_chunk(array_, corner); !chunk.empty()) return chunk;
+    }
     const std::int64_t rows = std::min(block_rows_, array_.storage().shape[0] - first);
     std::vector<std::byte> block(static_cast<std::size_t>(rows) * row_bytes_);
     read_layers(array_, first, rows, block.data());
@@ -107,33 +106,9 @@ class BlockReader : public RowReader {
   Hdf5Array array_;
   std::size_t row_bytes_;
   std::int64_t block_rows_;
-
- private:
   BlockCache current_{0};  ///< one block, which other readers cannot evict
   BlockCache& cache_;
 };
-
-/// Chunks of whole rows through known filters, decoded in the calling thread.
-class ChunkReader final : public BlockReader {
- public:
-  using BlockReader::BlockReader;
-
- private:
-  [[nodiscard]] std::vector<std::byte> load(std::int64_t number) const override {
-    std::vector<std::int64_t> corner(array_.storage().shape.extents().size(), 0);
-    corner.front() = number * block_rows_;
-    auto chunk = decode_chunk(array_, corner);
-    if (chunk.empty()) return BlockReader::load(number);  // never written: the library knows the fill value
-    return chunk;
-  }
-};
-
-/// Chunks hold whole rows of the memory type, through filters that ChunkReader knows.
-bool chunks_decodable(const Hdf5Storage& storage) {
-  const auto& shape = storage.shape.extents();
-  const auto& chunk = storage.chunk.extents();
-  return can_decode_chunks(storage) && std::equal(shape.begin() + 1, shape.end(), chunk.begin() + 1);
-}
 
 /// A part of a deep chunk's rows that memory can hold. Blocks that lie across two chunks would unpack both.
 std::int64_t rows_of_chunk(std::int64_t chunk_rows, std::int64_t most) {
@@ -204,7 +179,7 @@ std::unique_ptr<RowReader> make_row_reader(const Hdf5File& file, const std::stri
     return std::make_unique<ContiguousReader>(file.path(), std::move(array), bytes);
   }
   const std::int64_t rows = rows_per_block(storage);
-  if (chunks_decodable(storage)) return std::make_unique<ChunkReader>(std::move(array), rows, cache);
+  if (chunks_decodable(storage)) return std::make_unique<BlockReader>(std::move(array), rows, cache);
   const auto& sequential = cache.sequential();
   const std::int64_t depth = storage.layout == Hdf5Layout::chunked ? storage.chunk[0] : 1;
   const auto layer_rows = static_cast<std::size_t>(std::min(depth, storage.shape[0]));
@@ -226,7 +201,10 @@ std::unique_ptr<RowReader> make_whole_reader(const Hdf5File& file, const std::st
   }
   if (storage.exact && storage.offset >= 0)
     return std::make_unique<ContiguousReader>(file.path(), std::move(array), bytes);
-  return std::make_unique<WholeReader>(std::move(array));
+  const std::int64_t rows = storage.shape.rank() == 0 ? 1 : storage.shape[0];
+  return rows_from([array, rows](std::int64_t, std::int64_t count, std::byte* into) {
+    if (count > 0) read_layers(array, 0, rows, into);
+  });
 }
 
 }  // namespace lockstep::data

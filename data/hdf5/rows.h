@@ -4,6 +4,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <cstring>
+#include <memory>
 #include <utility>
 #include <vector>
 
@@ -19,19 +20,27 @@ class RowReader {
   [[nodiscard]] virtual std::size_t block_bytes() const { return 0; }
 };
 
-/// For targets that cannot be read row by row from the file.
-class MemoryRows final : public RowReader {
- public:
-  MemoryRows(std::vector<std::byte> bytes, std::size_t row_bytes)
-      : bytes_(std::move(bytes)), row_bytes_(row_bytes) {}
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    std::memcpy(into, bytes_.data() + static_cast<std::size_t>(first) * row_bytes_,
-                static_cast<std::size_t>(count) * row_bytes_);
-  }
+/// A reader that calls a function with the arguments and the contract of RowReader::read().
+template <class Read>
+[[nodiscard]] std::unique_ptr<RowReader> rows_from(Read function) {
+  struct Reader final : RowReader {
+    explicit Reader(Read given) : own(std::move(given)) {}
+    void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
+      own(first, count, into);
+    }
+    Read own;
+  };
+  return std::make_unique<Reader>(std::move(function));
+}
 
- private:
-  std::vector<std::byte> bytes_;
-  std::size_t row_bytes_;
-};
+/// For targets that cannot be read row by row from the file.
+[[nodiscard]] inline std::unique_ptr<RowReader> memory_rows(std::vector<std::byte> bytes,
+                                                            std::size_t row_bytes) {
+  return rows_from(
+      [all = std::move(bytes), row_bytes](std::int64_t first, std::int64_t count, std::byte* into) {
+        std::memcpy(into, all.data() + static_cast<std::size_t>(first) * row_bytes,
+                    static_cast<std::size_t>(count) * row_bytes);
+      });
+}
 
 }  // namespace lockstep::data

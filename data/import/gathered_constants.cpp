@@ -91,8 +91,8 @@ StoredTensor Gathering::open_constant(const std::string& source, const std::stri
     for (std::int64_t copy = 0; copy < matches_[i].rows * samples_per_row_; ++copy)
       bytes.insert(bytes.end(), sample.begin(), sample.end());
   }
-  tensor.reader = std::make_unique<MemoryRows>(
-      std::move(bytes), tensor.spec.bytes() * static_cast<std::size_t>(samples_per_row_));
+  tensor.reader =
+      memory_rows(std::move(bytes), tensor.spec.bytes() * static_cast<std::size_t>(samples_per_row_));
   return tensor;
 }
 

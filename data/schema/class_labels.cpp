@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <cmath>
-#include <limits>
 #include <utility>
 #include <vector>
 
@@ -10,6 +9,7 @@
 
 #include "core/error.h"
 #include "data/elements.h"
+#include "data/schema/converted_rows.h"
 #include "data/schema/tensor_access.h"
 
 namespace lockstep::data {
@@ -17,30 +17,26 @@ namespace {
 
 constexpr std::int64_t kLookedAt = 1 << 16;  ///< numbers that tell whether all are whole
 
-class ClassReader final : public RowReader {
+class ClassDecoder {
  public:
-  ClassReader(StoredTensor& tensor, LabelEncoding form)
-      : stored_(std::move(tensor.reader)),
-        spec_(tensor.spec),
+  ClassDecoder(const StoredTensor& tensor, LabelEncoding form)
+      : spec_(tensor.spec),
         samples_per_row_(tensor.samples_per_row),
         where_(tensor.where),
         names_(tensor.names),
         form_(std::move(form)) {}
 
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    thread_local std::vector<std::byte> stored;
-    stored.resize(static_cast<std::size_t>(count * samples_per_row_) * spec_.bytes());
-    stored_->read(first, count, stored.data());
+  void operator()(const std::byte* stored, std::int64_t first, std::size_t samples, std::byte* into) const {
     auto* labels = reinterpret_cast<std::int32_t*>(into);
     const std::int64_t numbers = spec_.shape.count(), each = form_.shape.count();
-    for (std::int64_t i = 0; i < count * samples_per_row_ * each; ++i) {
-      if (form_.one_hot == 0 && is_missing(stored.data(), spec_.dtype, static_cast<std::size_t>(i))) {
+    for (std::int64_t i = 0; i < static_cast<std::int64_t>(samples) * each; ++i) {
+      if (form_.one_hot == 0 && is_missing(stored, spec_.dtype, static_cast<std::size_t>(i))) {
         labels[i] = kMissing<std::int32_t>;
         continue;
       }
       const std::int64_t sample = i / each, row = first + sample / samples_per_row_;
-      const std::int64_t number = form_.one_hot > 0 ? hot(stored.data(), sample * numbers, i % each, row)
-                                                    : whole(stored.data(), i, row);
+      const std::int64_t number =
+          form_.one_hot > 0 ? hot(stored, sample * numbers, i % each, row) : whole(stored, i, row);
       labels[i] = class_of(number, row);
     }
   }
@@ -108,27 +104,11 @@ class ClassReader final : public RowReader {
                "correct the label, or add training samples of that class");
   }
 
-  std::unique_ptr<RowReader> stored_;
   TensorSpec spec_;
   std::int64_t samples_per_row_;
   std::string where_;
   std::map<std::int64_t, std::string> names_;
   LabelEncoding form_;
-};
-
-class FloatReader final : public RowReader {
- public:
-  explicit FloatReader(StoredTensor& tensor) : stored_(std::move(tensor.reader)), spec_(tensor.spec) {}
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    std::vector<std::byte> stored(static_cast<std::size_t>(count) * spec_.bytes());
-    stored_->read(first, count, stored.data());
-    to_floats(stored.data(), spec_.dtype, static_cast<std::size_t>(count * spec_.shape.count()),
-              reinterpret_cast<float*>(into));
-  }
-
- private:
-  std::unique_ptr<RowReader> stored_;
-  TensorSpec spec_;
 };
 
 std::vector<double> first_numbers(const StoredTensor& tensor) {
@@ -159,13 +139,8 @@ bool is_black_and_white(const StoredTensor& tensor, std::int64_t row, double& wh
 }  // namespace
 
 void read_as_classes(StoredTensor& tensor, const LabelEncoding& form) {
-  tensor.reader = std::make_unique<ClassReader>(tensor, form);
+  convert_samples(tensor, ClassDecoder(tensor, form));
   tensor.spec = {tensor.spec.name, Dtype::i32, form.shape};
-}
-
-void read_as_numbers(StoredTensor& tensor) {
-  tensor.reader = std::make_unique<FloatReader>(tensor);
-  tensor.spec.dtype = Dtype::f32;
 }
 
 bool looks_integer(const StoredTensor& tensor) {

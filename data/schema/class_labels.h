@@ -35,9 +35,6 @@ struct LabelEncoding {
 /// the HDF5 dataset and row, for an invalid label such as 0.5 or a one-hot row with two ones.
 void read_as_classes(StoredTensor& tensor, const LabelEncoding& form);
 
-/// Converts integer targets to f32 for regression.
-void read_as_numbers(StoredTensor& tensor);
-
 /// Whether the first samples contain only integers, or only one-hot vectors.
 [[nodiscard]] bool looks_integer(const StoredTensor& tensor);
 [[nodiscard]] bool looks_one_hot(const StoredTensor& tensor);

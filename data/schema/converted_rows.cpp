@@ -1,34 +1,20 @@
 #include "data/schema/converted_rows.h"
 
-#include <utility>
-
 #include "data/elements.h"
 
 namespace lockstep::data {
 namespace {
 
 template <class T>
-class ConvertedRows final : public RowReader {
- public:
-  explicit ConvertedRows(StoredTensor& tensor)
-      : stored_(std::move(tensor.reader)),
-        dtype_(tensor.spec.dtype),
-        row_(tensor.spec.shape.count() * tensor.samples_per_row) {}
-
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    const auto elements = static_cast<std::size_t>(count * row_);
-    std::vector<std::byte> rows(elements * size_of(dtype_));
-    stored_->read(first, count, rows.data());
-    for (std::size_t i = 0; i < elements; ++i)
+void convert_rows_to(StoredTensor& tensor) {
+  const auto each = static_cast<std::size_t>(tensor.spec.shape.count());
+  convert_samples(tensor, [each, dtype = tensor.spec.dtype](const std::byte* stored, std::int64_t,
+                                                            std::size_t samples, std::byte* into) {
+    for (std::size_t i = 0; i < samples * each; ++i)
       reinterpret_cast<T*>(into)[i] =
-          is_missing(rows.data(), dtype_, i) ? kMissing<T> : element_as<T>(rows.data(), dtype_, i);
-  }
-
- private:
-  std::unique_ptr<RowReader> stored_;
-  Dtype dtype_;
-  std::int64_t row_;
-};
+          is_missing(stored, dtype, i) ? kMissing<T> : element_as<T>(stored, dtype, i);
+  });
+}
 
 }  // namespace
 
@@ -41,9 +27,9 @@ Dtype common_dtype(Dtype one, Dtype other) {
 
 void convert_rows(StoredTensor& tensor, Dtype dtype) {
   if (tensor.spec.dtype == dtype) return;
-  if (dtype == Dtype::f32) tensor.reader = std::make_unique<ConvertedRows<float>>(tensor);
-  if (dtype == Dtype::f64) tensor.reader = std::make_unique<ConvertedRows<double>>(tensor);
-  if (dtype == Dtype::i64) tensor.reader = std::make_unique<ConvertedRows<std::int64_t>>(tensor);
+  if (dtype == Dtype::f32) convert_rows_to<float>(tensor);
+  if (dtype == Dtype::f64) convert_rows_to<double>(tensor);
+  if (dtype == Dtype::i64) convert_rows_to<std::int64_t>(tensor);
   tensor.spec.dtype = dtype;
 }
 

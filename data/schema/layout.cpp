@@ -9,73 +9,53 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "core/vector/cpu/dtypes.h"
 #include "data/grid.h"
+#include "data/schema/converted_rows.h"
 
 namespace lockstep::data {
 namespace {
 
 /// Stored axis of channels, height and width.
 using Axes = std::array<int, 3>;
+using AxisSizes = std::array<std::size_t, 3>;
 constexpr Axes kFirst{0, 1, 2};
 constexpr Axes kLast{2, 0, 1};
 constexpr Axes kMatlab{0, 2, 1};
 
-/// Samples of three axes, read in another order.
-class Reordered final : public RowReader {
- public:
-  Reordered(StoredTensor& tensor, const Shape& stored, const Axes& axes)
-      : stored_(std::move(tensor.reader)),
-        samples_per_row_(tensor.samples_per_row),
-        element_(size_of(tensor.spec.dtype)),
-        bytes_(tensor.spec.bytes()) {
-    const auto& extents = stored.extents();
-    const std::array<std::size_t, 3> strides{static_cast<std::size_t>(extents[1] * extents[2]),
-                                             static_cast<std::size_t>(extents[2]), 1};
-    for (std::size_t i = 0; i < 3; ++i) {
-      const auto axis = static_cast<std::size_t>(axes.at(i));
-      extents_.at(i) = static_cast<std::size_t>(extents[axis]);
-      strides_.at(i) = strides.at(axis);
-    }
-  }
-
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    thread_local std::vector<std::byte> stored;
-    const auto samples = static_cast<std::size_t>(count * samples_per_row_);
-    stored.resize(samples * bytes_);
-    stored_->read(first, count, stored.data());
-    for (std::size_t sample = 0; sample < samples; ++sample, into += bytes_) {
-      const std::byte* from = stored.data() + sample * bytes_;
-      if (element_ == 1) reorder<std::uint8_t>(from, into);
-      if (element_ == 2) reorder<std::uint16_t>(from, into);
-      if (element_ == 4) reorder<std::uint32_t>(from, into);
-      if (element_ == 8) reorder<std::uint64_t>(from, into);
-    }
-  }
-
- private:
-  template <class T>
-  void reorder(const std::byte* from, std::byte* into) const {
-    constexpr std::size_t kColumns = 256;  // all their channels stay in the cache
-    const T* stored = reinterpret_cast<const T*>(from);
-    const auto [channels, height, width] = extents_;
-    const auto [channel_stride, row_stride, column_stride] = strides_;
-    for (std::size_t row = 0; row < height; ++row) {
-      for (std::size_t first = 0; first < width; first += kColumns) {
-        const std::size_t end = std::min(width, first + kColumns);
-        for (std::size_t channel = 0; channel < channels; ++channel) {
-          T* line = reinterpret_cast<T*>(into) + (channel * height + row) * width;
-          for (std::size_t column = first; column < end; ++column)
-            line[column] = stored[channel * channel_stride + row * row_stride + column * column_stride];
-        }
+/// Copies one sample, whose stored elements are `strides` apart along the axes of the result.
+template <class T>
+void reorder_sample(const T* stored, const AxisSizes extents, const AxisSizes strides, T* into) {
+  constexpr std::size_t kColumns = 256;  // all their channels stay in the cache
+  const auto [channels, height, width] = extents;
+  const auto [channel_stride, row_stride, column_stride] = strides;
+  for (std::size_t row = 0; row < height; ++row) {
+    for (std::size_t first = 0; first < width; first += kColumns) {
+      const std::size_t end = std::min(width, first + kColumns);
+      for (std::size_t channel = 0; channel < channels; ++channel) {
+        T* line = into + (channel * height + row) * width;
+        for (std::size_t column = first; column < end; ++column)
+          line[column] = stored[channel * channel_stride + row * row_stride + column * column_stride];
       }
     }
   }
+}
 
-  std::unique_ptr<RowReader> stored_;
-  std::int64_t samples_per_row_;
-  std::size_t element_, bytes_;
-  std::array<std::size_t, 3> extents_{}, strides_{};
-};
+/// Reads samples of three axes, `shape` as stored, in another order.
+void read_reordered(StoredTensor& tensor, const Shape& shape, const Axes& axes) {
+  const auto extent = [&](int axis) { return static_cast<std::size_t>(shape[axis]); };
+  const auto stride = [&](int axis) { return (axis < 1 ? extent(1) : 1) * (axis < 2 ? extent(2) : 1); };
+  const AxisSizes extents{extent(axes[0]), extent(axes[1]), extent(axes[2])};
+  const AxisSizes strides{stride(axes[0]), stride(axes[1]), stride(axes[2])};
+  convert_samples(tensor, [extents, strides, dtype = tensor.spec.dtype, bytes = tensor.spec.bytes()](
+                              const std::byte* stored, std::int64_t, std::size_t samples, std::byte* into) {
+    vector::with_dtype(dtype, [&]<class T>(T*) {
+      for (std::size_t at = 0; at < samples * bytes; at += bytes)
+        reorder_sample(reinterpret_cast<const T*>(stored + at), extents, strides,
+                       reinterpret_cast<T*>(into + at));
+    });
+  });
+}
 
 bool counts_channels(std::int64_t extent) { return extent == 1 || extent == 3 || extent == 4; }
 
@@ -120,7 +100,7 @@ void move_channels_first(StoredTensor& tensor, const std::string& layout, int sp
   if (layout == "auto" && spatial_axes == 0)
     return tensor.notes.push_back(fmt::format("'{}' {} is read as {} channel(s){}", tensor.spec.name,
                                               stored.text(), stored[0], settable("channels_last")));
-  tensor.reader = std::make_unique<Reordered>(tensor, Shape{1, stored.count() / last, last}, kLast);
+  read_reordered(tensor, Shape{1, stored.count() / last, last}, kLast);
   std::vector<std::size_t> order{stored.extents().size() - 1};
   while (order.size() < stored.extents().size()) order.push_back(order.size() - 1);
   if (auto& grid = tensor.spec.grid) grid = std::make_shared<Grid>(grid->fitted(stored).transposed(order));
@@ -166,7 +146,7 @@ void order_axes(StoredTensor& tensor, const std::string& layout, int spatial_axe
   if (!note.empty()) tensor.notes.push_back(note);
   if (axes == kFirst) return;
   const Shape stored = shape;
-  tensor.reader = std::make_unique<Reordered>(tensor, stored, axes);
+  read_reordered(tensor, stored, axes);
   if (auto& grid = tensor.spec.grid)
     grid = std::make_shared<Grid>(grid->fitted(stored).transposed({axes.begin(), axes.end()}));
   shape = Shape{stored[axes[0]], stored[axes[1]], stored[axes[2]]};

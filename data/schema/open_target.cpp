@@ -65,7 +65,7 @@ void number_texts(StoredTensor& tensor, std::size_t blocks,
   auto* next = reinterpret_cast<std::int32_t*>(labels.data());
   for (std::size_t block = 0; block < blocks; ++block)
     for (const std::string& text : read_block(block)) *next++ = numbers[text];
-  tensor.reader = std::make_unique<MemoryRows>(std::move(labels), sizeof(std::int32_t));
+  tensor.reader = memory_rows(std::move(labels), sizeof(std::int32_t));
 }
 
 StoredTensor open_target(const Hdf5File& file, const std::string& path, const std::string& name,
@@ -87,7 +87,7 @@ void transpose_table(StoredTensor& tensor) {
     for (std::size_t column = 0; column < columns; ++column)
       std::memcpy(turned.data() + (column * rows + row) * element,
                   stored.data() + (row * columns + column) * element, element);
-  tensor.reader = std::make_unique<MemoryRows>(std::move(turned), rows * element);
+  tensor.reader = memory_rows(std::move(turned), rows * element);
   tensor.spec.shape = tensor.rows == 1 ? Shape{} : Shape{tensor.rows};
   tensor.rows = static_cast<std::int64_t>(columns);
   tensor.coordinate.clear();

@@ -2,53 +2,41 @@
 
 #include <algorithm>
 #include <cmath>
-#include <utility>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
 #include "data/elements.h"
+#include "data/schema/converted_rows.h"
 #include "data/schema/layout.h"
 
 namespace lockstep::data {
 namespace {
 
 /// Reads log(1 + x) as f32. Missing elements stay missing.
-class Log1pRows final : public RowReader {
- public:
-  explicit Log1pRows(StoredTensor& tensor)
-      : stored_(std::move(tensor.reader)), spec_(tensor.spec), where_(tensor.where) {}
-
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    std::vector<std::byte> row(spec_.bytes());
-    auto* next = reinterpret_cast<float*>(into);
-    for (std::int64_t sample = first; sample < first + count; ++sample) {
-      stored_->read(sample, 1, row.data());
-      for (std::size_t i = 0, end = static_cast<std::size_t>(spec_.shape.count()); i < end; ++i) {
-        const bool gap = spec_.missing && is_missing(row.data(), spec_.dtype, i);
-        const float value = gap ? kMissing<float> : element_as<float>(row.data(), spec_.dtype, i);
-        if (value <= -1)
-          throw Error(Fault::data,
-                      fmt::format("{}, sample {}: log(1 + x) is undefined for {}", where_, sample, value),
-                      "set data.input_transform to none, or declare the value as missing");
-        *next++ = value == 0 ? 0 : std::log1p(value);
-      }
-    }
-  }
-
- private:
-  std::unique_ptr<RowReader> stored_;
-  TensorSpec spec_;
-  std::string where_;
-};
+void read_as_log1p(StoredTensor& tensor) {
+  convert_samples(tensor,
+                  [spec = tensor.spec, where = tensor.where](const std::byte* stored, std::int64_t first,
+                                                             std::size_t samples, std::byte* into) {
+                    const auto each = static_cast<std::size_t>(spec.shape.count());
+                    for (std::size_t i = 0; i < samples * each; ++i) {
+                      const bool gap = spec.missing && is_missing(stored, spec.dtype, i);
+                      const float value = gap ? kMissing<float> : element_as<float>(stored, spec.dtype, i);
+                      if (value <= -1)
+                        throw Error(Fault::data,
+                                    fmt::format("{}, sample {}: log(1 + x) is undefined for {}", where,
+                                                static_cast<std::size_t>(first) + i / each, value),
+                                    "set data.input_transform to none, or declare the value as missing");
+                      reinterpret_cast<float*>(into)[i] = value == 0 ? 0 : std::log1p(value);
+                    }
+                  });
+  tensor.spec.dtype = Dtype::f32;
+}
 
 }  // namespace
 
 void read_inputs(StoredTensor& input, const Options& settings) {
-  if (settings.text("input_transform") == "log1p") {
-    input.reader = std::make_unique<Log1pRows>(input);
-    input.spec.dtype = Dtype::f32;
-  }
+  if (settings.text("input_transform") == "log1p") read_as_log1p(input);
   if (const auto wanted = settings.integers("shape"); !wanted.empty()) {
     const Shape shape(wanted);
     if (std::ranges::any_of(wanted, [](std::int64_t each) { return each < 1; }) ||

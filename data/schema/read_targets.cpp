@@ -10,6 +10,7 @@
 #include "core/error.h"
 #include "data/elements.h"
 #include "data/schema/class_labels.h"
+#include "data/schema/converted_rows.h"
 #include "data/schema/layout.h"
 #include "data/tensor_names.h"
 #include "data/text/label_text.h"
@@ -166,7 +167,7 @@ void read_all_as_numbers(std::span<StoredTensor* const> files) {
     if (!file->names.empty())
       throw Error(Fault::config, fmt::format("{} contains class names, not regression targets", file->where),
                   "set loss.name to softmax_cross_entropy for classification");
-    if (!is_float(file->spec.dtype)) read_as_numbers(*file);
+    if (!is_float(file->spec.dtype)) convert_rows(*file, Dtype::f32);
   }
 }
 

@@ -88,25 +88,6 @@ std::string malformed_box_hint(BoxFlaw flaw, const BoxFormat& format, const std:
                      fmt::join(fitting, ", or "), remedy);
 }
 
-class BoxRows final : public RowReader {
- public:
-  BoxRows(FileBoxes file, std::int64_t rows)
-      : file_(std::move(file)), elements_(static_cast<std::size_t>(rows * kBoxColumns)) {}
-
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    for (std::size_t i = 0; i < static_cast<std::size_t>(count); ++i) {
-      const std::size_t sample = static_cast<std::size_t>(first) + i, start = file_.starts[sample];
-      const std::span target(reinterpret_cast<float*>(into) + i * elements_, elements_);
-      write_boxes(std::span(file_.boxes).subspan(start, file_.starts[sample + 1] - start), target);
-      if (!file_.labelled[sample]) mark_unlabelled(target);
-    }
-  }
-
- private:
-  FileBoxes file_;
-  std::size_t elements_;
-};
-
 }  // namespace
 
 FileBoxes read_boxes(const StoredTensor& stored, std::vector<bool> labelled, const BoxLimits& limits,
@@ -141,7 +122,15 @@ FileBoxes read_boxes(const StoredTensor& stored, std::vector<bool> labelled, con
 }
 
 std::unique_ptr<RowReader> make_box_reader(FileBoxes boxes, std::int64_t rows) {
-  return std::make_unique<BoxRows>(std::move(boxes), rows);
+  const auto each = static_cast<std::size_t>(rows * kBoxColumns);
+  return rows_from([file = std::move(boxes), each](std::int64_t first, std::int64_t count, std::byte* into) {
+    for (std::size_t i = 0; i < static_cast<std::size_t>(count); ++i) {
+      const std::size_t sample = static_cast<std::size_t>(first) + i, start = file.starts[sample];
+      const std::span target(reinterpret_cast<float*>(into) + i * each, each);
+      write_boxes(std::span(file.boxes).subspan(start, file.starts[sample + 1] - start), target);
+      if (!file.labelled[sample]) mark_unlabelled(target);
+    }
+  });
 }
 
 }  // namespace lockstep::data

@@ -4,7 +4,6 @@
 #include <cmath>
 #include <optional>
 #include <string_view>
-#include <utility>
 
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
@@ -204,10 +203,7 @@ void apply_cf_conventions(const Hdf5File& file, const std::string& path, StoredT
   spec.standard_name = file.attribute(path, "standard_name").value_or("");
   spec.missing = conventions.has_gaps();
   if (!conventions.plain()) {
-    const auto elements = static_cast<std::size_t>(spec.shape.count() * tensor.samples_per_row);
-    tensor.reader = unpack_rows(std::move(tensor.reader), conventions.packing(), elements, spec.dtype,
-                                conventions.unpacked());
-    spec.dtype = conventions.unpacked();
+    unpack_rows(tensor, conventions.packing(), conventions.unpacked());
     tensor.notes.push_back(conventions.note(spec.name));
   }
   const bool real = spec.dtype == Dtype::f32 || spec.dtype == Dtype::f64;

@@ -3,9 +3,9 @@
 #include <algorithm>
 #include <cmath>
 #include <cstdint>
-#include <utility>
 
 #include "data/elements.h"
+#include "data/schema/converted_rows.h"
 
 namespace lockstep::data {
 namespace {
@@ -49,42 +49,21 @@ void store(const double* values, std::size_t count, Dtype dtype, std::byte* into
   store<float>(values, count, into, first);
 }
 
-class UnpackingReader final : public RowReader {
- public:
-  UnpackingReader(std::unique_ptr<RowReader> stored, Packing packing, std::size_t elements, Dtype from,
-                  Dtype into)
-      : stored_(std::move(stored)),
-        packing_(std::move(packing)),
-        elements_(elements),
-        from_(from),
-        into_(into) {}
-
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    thread_local std::vector<std::byte> rows;
-    const std::size_t all = elements_ * static_cast<std::size_t>(count);
-    rows.resize(std::max(rows.size(), all * size_of(from_)));
-    stored_->read(first, count, rows.data());
-    double values[kUnpacked];
-    for (std::size_t at = 0; at < all; at += kUnpacked) {
-      const std::size_t block = std::min(kUnpacked, all - at);
-      to_doubles(rows.data() + at * size_of(from_), from_, block, values);
-      unpack(packing_, values, block);
-      store(values, block, into_, into, at);
-    }
-  }
-
- private:
-  std::unique_ptr<RowReader> stored_;
-  Packing packing_;
-  std::size_t elements_;
-  Dtype from_, into_;
-};
-
 }  // namespace
 
-std::unique_ptr<RowReader> unpack_rows(std::unique_ptr<RowReader> stored, const Packing& packing,
-                                       std::size_t elements, Dtype from, Dtype into) {
-  return std::make_unique<UnpackingReader>(std::move(stored), packing, elements, from, into);
+void unpack_rows(StoredTensor& tensor, const Packing& packing, Dtype dtype) {
+  const auto each = static_cast<std::size_t>(tensor.spec.shape.count());
+  convert_samples(tensor, [packing, each, dtype, from = tensor.spec.dtype](
+                              const std::byte* stored, std::int64_t, std::size_t samples, std::byte* into) {
+    double values[kUnpacked];
+    for (std::size_t at = 0; at < samples * each; at += kUnpacked) {
+      const std::size_t block = std::min(kUnpacked, samples * each - at);
+      to_doubles(stored + at * size_of(from), from, block, values);
+      unpack(packing, values, block);
+      store(values, block, dtype, into, at);
+    }
+  });
+  tensor.spec.dtype = dtype;
 }
 
 }  // namespace lockstep::data

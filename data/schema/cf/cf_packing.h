@@ -3,11 +3,10 @@
 
 #include <cstddef>
 #include <limits>
-#include <memory>
 #include <vector>
 
 #include "core/dtype.h"
-#include "data/hdf5/row_reader.h"
+#include "data/schema/stored_tensor.h"
 
 namespace lockstep::data {
 
@@ -28,10 +27,8 @@ struct Packing {
   [[nodiscard]] bool scales() const noexcept { return scale != 1 || offset != 0; }
 };
 
-/// Wraps `stored`, whose rows have `elements` values of dtype `from`, in a reader that unpacks them to dtype
-/// `into` (any except f16, bf16 and u16).
-[[nodiscard]] std::unique_ptr<RowReader> unpack_rows(std::unique_ptr<RowReader> stored,
-                                                     const Packing& packing, std::size_t elements, Dtype from,
-                                                     Dtype into);
+/// Makes the tensor read as its unpacked values, in `dtype`: f64, f32, i64, i32 or u8. Missing ones become
+/// kMissing.
+void unpack_rows(StoredTensor& tensor, const Packing& packing, Dtype dtype);
 
 }  // namespace lockstep::data

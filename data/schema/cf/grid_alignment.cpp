@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <cmath>
-#include <cstring>
 #include <functional>
 #include <limits>
 #include <numeric>
@@ -14,9 +13,11 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
+#include "core/vector/cpu/dtypes.h"
 #include "data/name_words.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/cf_time.h"
+#include "data/schema/converted_rows.h"
 
 namespace lockstep::data {
 namespace {
@@ -135,67 +136,39 @@ std::string difference_text(const Coordinate& own, const std::string& where, con
                      coordinate_text(reference, origin));
 }
 
-/// Gathers the elements of each sample: element (i, j, ...) is stored at offsets[0][i] + offsets[1][j] + ...
-class GatheringReader final : public RowReader {
- public:
-  GatheringReader(StoredTensor& tensor, std::vector<IndexOrder> offsets)
-      : stored_(std::move(tensor.reader)),
-        offsets_(std::move(offsets)),
-        samples_per_row_(tensor.samples_per_row),
-        element_(size_of(tensor.spec.dtype)),
-        bytes_(tensor.spec.bytes()),
-        whole_lines_(offsets_.back() == identity_order(offsets_.back().size())) {}
-
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    stored_->read(first, count, into);
-    thread_local std::vector<std::byte> sample;
-    for (std::int64_t i = 0; i < count * samples_per_row_; ++i, into += bytes_) {
-      sample.assign(into, into + bytes_);
-      if (element_ == 1) gather<1>(0, sample.data(), into);
-      if (element_ == 2) gather<2>(0, sample.data(), into);
-      if (element_ == 4) gather<4>(0, sample.data(), into);
-      if (element_ == 8) gather<8>(0, sample.data(), into);
-    }
-  }
-
- private:
-  template <std::size_t kSize>
-  std::byte* gather(std::size_t axis, const std::byte* from, std::byte* into) const {
-    const IndexOrder& offsets = offsets_[axis];
-    if (axis + 1 < offsets_.size()) {
-      for (const std::size_t offset : offsets) into = gather<kSize>(axis + 1, from + offset * kSize, into);
-      return into;
-    }
-    if (whole_lines_) return std::copy_n(from, offsets.size() * kSize, into);
-    for (const std::size_t offset : offsets) {
-      std::memcpy(into, from + offset * kSize, kSize);
-      into += kSize;
-    }
+/// Element (i, j, ...) of the sample is stored at offsets[0][i] + offsets[1][j] + ... With `whole_lines`, the
+/// last axis is read as stored. Returns the end of what it has written.
+template <class T>
+T* gather_elements(std::span<const IndexOrder> offsets, bool whole_lines, const T* from, T* into) {
+  if (offsets.size() > 1) {
+    for (const std::size_t offset : offsets[0])
+      into = gather_elements(offsets.subspan(1), whole_lines, from + offset, into);
     return into;
   }
+  if (whole_lines) return std::copy_n(from, offsets[0].size(), into);
+  for (const std::size_t offset : offsets[0]) *into++ = from[offset];
+  return into;
+}
 
-  std::unique_ptr<RowReader> stored_;
-  std::vector<IndexOrder> offsets_;
-  std::int64_t samples_per_row_;
-  std::size_t element_, bytes_;
-  bool whole_lines_;  ///< the last axis is read as stored
-};
+void read_gathered(StoredTensor& tensor, const std::vector<IndexOrder>& offsets) {
+  const bool whole_lines = offsets.back() == identity_order(offsets.back().size());
+  convert_samples(tensor, [offsets, whole_lines, dtype = tensor.spec.dtype, bytes = tensor.spec.bytes()](
+                              const std::byte* stored, std::int64_t, std::size_t samples, std::byte* into) {
+    vector::with_dtype(dtype, [&]<class T>(T*) {
+      for (std::size_t at = 0; at < samples * bytes; at += bytes)
+        gather_elements(offsets, whole_lines, reinterpret_cast<const T*>(stored + at),
+                        reinterpret_cast<T*>(into + at));
+    });
+  });
+}
 
-class PermutedRows final : public RowReader {
- public:
-  PermutedRows(StoredTensor& tensor, IndexOrder order)
-      : stored_(std::move(tensor.reader)), order_(std::move(order)), bytes_(tensor.spec.bytes()) {}
-
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    for (std::int64_t row = first; row < first + count; ++row, into += bytes_)
-      stored_->read(static_cast<std::int64_t>(order_[static_cast<std::size_t>(row)]), 1, into);
-  }
-
- private:
-  std::unique_ptr<RowReader> stored_;
-  IndexOrder order_;
-  std::size_t bytes_;
-};
+void read_permuted(StoredTensor& tensor, const IndexOrder& order) {
+  tensor.reader = rows_from([stored = std::move(tensor.reader), order, bytes = tensor.spec.bytes()](
+                                std::int64_t first, std::int64_t count, std::byte* into) {
+    for (std::int64_t row = first; row < first + count; ++row, into += bytes)
+      stored->read(static_cast<std::int64_t>(order[static_cast<std::size_t>(row)]), 1, into);
+  });
+}
 
 /// Plans the alignment of one grid. The partner of an axis is the axis of the reference with its meaning.
 class GridAlignment {
@@ -227,7 +200,7 @@ class GridAlignment {
       for (std::size_t inner = axes_[axis] + 1; inner < axes_.size(); ++inner)
         for (std::size_t& offset : offsets[axis])
           offset *= static_cast<std::size_t>(stored_.shape.extents()[inner]);
-    tensor.reader = std::make_unique<GatheringReader>(tensor, std::move(offsets));
+    read_gathered(tensor, offsets);
     tensor.spec.shape = grid_.shape;
     tensor.spec.grid = std::make_shared<Grid>(grid_);
   }
@@ -365,7 +338,7 @@ void align_rows(std::span<StoredTensor> tensors, const StoredTensor& reference) 
                 "select the same values of this coordinate in each");
   if (std::ranges::is_sorted(*order)) return;
   for (StoredTensor& tensor : tensors) {
-    tensor.reader = std::make_unique<PermutedRows>(tensor, *order);
+    read_permuted(tensor, *order);
     tensor.notes.push_back(fmt::format("'{}' is reordered along '{}' to match the coordinates of '{}'",
                                        tensor.spec.name, own->name, reference.spec.name));
   }
