@@ -72,11 +72,8 @@ bool keep(double value, Dtype dtype, std::byte* into) {
 /// Returns the largest value of the first samples.
 double largest_value(const StoredTensor& tensor) {
   const auto rows = std::min<std::int64_t>(tensor.rows, tensor.spec.bytes() > (1 << 20) ? 1 : 16);
-  std::vector<std::byte> stored(static_cast<std::size_t>(rows) * tensor.spec.bytes());
-  if (rows > 0) tensor.reader->read(0, rows, stored.data());
   double largest = 0;
-  for (std::size_t i = 0; i < stored.size() / size_of(tensor.spec.dtype); ++i)
-    largest = std::max(largest, element_as<double>(stored.data(), tensor.spec.dtype, i));
+  for (const double value : read_numbers(tensor, 0, rows)) largest = std::max(largest, value);
   return largest;
 }
 

@@ -113,13 +113,7 @@ class ClassDecoder {
 
 std::vector<double> first_numbers(const StoredTensor& tensor) {
   const std::int64_t each = std::max<std::int64_t>(1, tensor.spec.shape.count());
-  const std::int64_t rows = std::min(tensor.rows, std::max<std::int64_t>(1, kLookedAt / each));
-  std::vector<std::byte> stored(tensor.spec.bytes() * static_cast<std::size_t>(rows));
-  tensor.reader->read(0, rows, stored.data());
-  std::vector<double> numbers(static_cast<std::size_t>(rows * tensor.spec.shape.count()));
-  for (std::size_t i = 0; i < numbers.size(); ++i)
-    numbers[i] = element_as<double>(stored.data(), tensor.spec.dtype, i);
-  return numbers;
+  return read_numbers(tensor, 0, std::min(tensor.rows, std::max<std::int64_t>(1, kLookedAt / each)));
 }
 
 /// Whether a row holds only 0 and `white`. A `white` of 0 is set by the first white pixel.

@@ -101,4 +101,16 @@ StoredTensor open_samples_last(const Hdf5File& file, const std::string& path, co
   return tensor;
 }
 
+std::vector<double> read_numbers(const StoredTensor& tensor, std::int64_t first, std::int64_t count,
+                                 double gap) {
+  const TensorSpec& spec = tensor.spec;
+  std::vector<double> numbers(static_cast<std::size_t>(count * tensor.samples_per_row * spec.shape.count()));
+  std::vector<std::byte> stored(numbers.size() * size_of(spec.dtype));
+  if (count > 0) tensor.reader->read(first, count, stored.data());
+  to_doubles(stored.data(), spec.dtype, numbers.size(), numbers.data());
+  for (std::size_t i = 0; spec.missing && i < numbers.size(); ++i)
+    if (is_missing(stored.data(), spec.dtype, i)) numbers[i] = gap;
+  return numbers;
+}
+
 }  // namespace lockstep::data

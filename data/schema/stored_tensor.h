@@ -12,6 +12,7 @@
 #include <vector>
 
 #include "data/dataset.h"
+#include "data/elements.h"
 #include "data/hdf5/row_reader.h"
 
 namespace lockstep::data {
@@ -59,5 +60,9 @@ void number_texts(StoredTensor& tensor, std::size_t blocks,
 
 /// Transposes a table so that its columns become samples. Loads all of it into memory.
 void transpose_table(StoredTensor& tensor);
+
+/// The elements of rows [first, first + count) as f64. Those that are declared as missing become `gap`.
+[[nodiscard]] std::vector<double> read_numbers(const StoredTensor& tensor, std::int64_t first,
+                                               std::int64_t count, double gap = kMissing<double>);
 
 }  // namespace lockstep::data

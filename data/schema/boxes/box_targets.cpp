@@ -7,7 +7,6 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
-#include "data/elements.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/boxes/separate_classes.h"
 #include "data/schema/cf/cf_grid.h"
@@ -220,10 +219,8 @@ std::vector<bool> BoxTargets::labelled_samples(SplitPart& part, const StoredTens
                   fmt::format("'{}' has no HDF5 dataset '{}' with one number for each of its {} samples",
                               part.file.path(), name, samples),
                   "store 1 for each labelled sample and 0 for the others, or change data.labelled_flag");
-    std::vector<std::byte> flags(samples * flag->spec.bytes());
-    flag->reader->read(0, input.rows, flags.data());
-    for (std::size_t i = 0; i < samples; ++i)
-      labelled[i] = element_as<double>(flags.data(), flag->spec.dtype, i) > 0;
+    const std::vector<double> flags = read_numbers(*flag, 0, input.rows);
+    for (std::size_t i = 0; i < samples; ++i) labelled[i] = flags[i] > 0;
     part.tensors.erase(part.tensors.begin() + found);
     break;
   }

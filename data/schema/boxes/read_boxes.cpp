@@ -8,7 +8,6 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
-#include "data/elements.h"
 
 namespace lockstep::data {
 namespace {
@@ -26,19 +25,13 @@ struct UsedRow {
 std::vector<UsedRow> used_rows(const StoredTensor& stored, const std::vector<bool>& labelled) {
   const TensorSpec& spec = stored.spec;
   std::vector<UsedRow> used;
-  std::vector<std::byte> block(spec.bytes() *
-                               static_cast<std::size_t>(std::min(kBoxSamplesAtOnce, stored.rows)));
+
   for (std::int64_t first = 0; first < stored.rows; first += kBoxSamplesAtOnce) {
     const std::int64_t count = std::min(kBoxSamplesAtOnce, stored.rows - first);
-    stored.reader->read(first, count, block.data());
-    std::size_t element = 0;
+    const std::vector<double> block = read_numbers(stored, first, count, -1);
     for (std::int64_t i = 0; i < count * spec.shape[0]; ++i) {
       UsedRow next{first + i / spec.shape[0], i % spec.shape[0], {}};
-      for (double& value : next.values) {
-        const bool fill = spec.missing && is_missing(block.data(), spec.dtype, element);
-        value = fill ? -1 : element_as<double>(block.data(), spec.dtype, element);
-        ++element;
-      }
+      std::copy_n(block.begin() + i * kBoxColumns, kBoxColumns, next.values.begin());
       if (labelled[static_cast<std::size_t>(next.sample)] && !is_unused_row(next.values))
         used.push_back(next);
     }

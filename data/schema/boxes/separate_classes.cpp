@@ -12,7 +12,6 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
-#include "data/elements.h"
 #include "data/name_words.h"
 #include "data/schema/boxes/box_targets.h"
 #include "data/schema/class_labels.h"
@@ -51,54 +50,31 @@ StoredTensor* find_box_classes(SplitPart& part, const StoredTensor& boxes) {
   return found.size() == 1 ? found.front() : nullptr;
 }
 
-/// Reads f64 [rows, 5].
-class JoinedBoxes final : public RowReader {
- public:
-  JoinedBoxes(StoredTensor& boxes, StoredTensor& classes, std::size_t class_column)
-      : boxes_(std::move(boxes.reader)),
-        classes_(std::move(classes.reader)),
-        box_spec_(boxes.spec),
-        class_spec_(classes.spec),
-        class_column_(class_column) {}
+/// The two tensors are padded independently, with -1, 0 or NaN. A class of 0 does not identify padding.
+bool is_padding_box(std::span<const double> box) {
+  return std::ranges::all_of(box, [](double value) { return std::isnan(value); }) ||
+         (box[0] <= 0 && std::ranges::count(box, box[0]) == kBoxCoordinates);
+}
 
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    const std::vector<double> coordinates = values(*boxes_, box_spec_, first, count);
-    const std::vector<double> labels = values(*classes_, class_spec_, first, count);
+/// Reads f64 [rows, 5].
+std::unique_ptr<RowReader> joined_boxes(StoredTensor stored_boxes, StoredTensor stored_classes,
+                                        std::size_t class_column) {
+  return rows_from([boxes = std::move(stored_boxes), classes = std::move(stored_classes), class_column](
+                       std::int64_t first, std::int64_t count, std::byte* into) {
+    const std::vector<double> coordinates = read_numbers(boxes, first, count, -1);
+    const std::vector<double> labels = read_numbers(classes, first, count, -1);
     for (std::size_t box = 0; box < labels.size(); ++box) {
       const auto own = std::span(coordinates).subspan(box * kBoxCoordinates, kBoxCoordinates);
       std::array<double, kBoxColumns> row{};
       row.fill(-1);
-      if (!is_padding(own)) {
-        for (std::size_t i = 0; i < own.size(); ++i) row[i < class_column_ ? i : i + 1] = own[i];
-        row[class_column_] = labels[box];
+      if (!is_padding_box(own)) {
+        for (std::size_t i = 0; i < own.size(); ++i) row[i < class_column ? i : i + 1] = own[i];
+        row[class_column] = labels[box];
       }
       std::memcpy(into + box * sizeof row, row.data(), sizeof row);
     }
-  }
-
- private:
-  /// The two tensors are padded independently, with -1, 0 or NaN. A class of 0 does not identify padding.
-  static bool is_padding(std::span<const double> box) {
-    return std::ranges::all_of(box, [](double value) { return std::isnan(value); }) ||
-           (box[0] <= 0 && std::ranges::count(box, box[0]) == kBoxCoordinates);
-  }
-
-  static std::vector<double> values(const RowReader& reader, const TensorSpec& spec, std::int64_t first,
-                                    std::int64_t count) {
-    std::vector<std::byte> stored(spec.bytes() * static_cast<std::size_t>(count));
-    reader.read(first, count, stored.data());
-    std::vector<double> result(static_cast<std::size_t>(spec.shape.count() * count));
-    for (std::size_t i = 0; i < result.size(); ++i) {
-      const bool fill = spec.missing && is_missing(stored.data(), spec.dtype, i);
-      result[i] = fill ? -1 : element_as<double>(stored.data(), spec.dtype, i);
-    }
-    return result;
-  }
-
-  std::unique_ptr<RowReader> boxes_, classes_;
-  TensorSpec box_spec_, class_spec_;
-  std::size_t class_column_;
-};
+  });
+}
 
 }  // namespace
 
@@ -125,7 +101,8 @@ void join_separate_classes(SplitPart& part, const Options& settings) {
   boxes->notes.push_back(
       fmt::format("'{}' is read as [{}], with the classes from '{}'; data.box_columns sets another order",
                   boxes->spec.name, fmt::join(format.coordinate_columns(), ", "), classes->spec.name));
-  boxes->reader = std::make_unique<JoinedBoxes>(*boxes, *classes, format.class_column());
+  boxes->reader = joined_boxes({.spec = boxes->spec, .reader = std::move(boxes->reader)}, std::move(*classes),
+                               format.class_column());
   boxes->spec = {boxes->spec.name, Dtype::f64, Shape{rows, kBoxColumns}};
   part.tensors.erase(part.tensors.begin() + (classes - part.tensors.data()));
 }
