@@ -90,25 +90,26 @@ double written_bytes(hid_t dataset, const Hdf5Storage& storage) {
   return static_cast<double>(std::min(static_cast<hsize_t>(storage.stored_bytes), file_bytes));
 }
 
-/// File space with rows [first, first + count) selected; a scalar has no rows to select.
-Hdf5Handle select_rows(hid_t dataset, const std::vector<hsize_t>& extents, std::int64_t first,
-                       std::int64_t count) {
-  auto space = owned(H5Dget_space(dataset), H5Sclose);
-  if (extents.empty()) return space;
-  std::vector<hsize_t> start(extents.size(), 0);
-  std::vector<hsize_t> block = extents;
-  start[0] = static_cast<hsize_t>(first);
-  block[0] = static_cast<hsize_t>(count);
-  H5Sselect_hyperslab(space.id(), H5S_SELECT_SET, start.data(), nullptr, block.data(), nullptr);
-  return space;
+/// `file` is the dataspace of the dataset.
+Hdf5Selection select_box(Hdf5Handle file, const Hdf5Box& box) {
+  const std::vector<hsize_t> corner(box.corner.begin(), box.corner.end());
+  const std::vector<hsize_t> extents(box.extents.begin(), box.extents.end());
+  H5Sselect_hyperslab(file.id(), H5S_SELECT_SET, corner.data(), nullptr, extents.data(), nullptr);
+  return {std::move(file),
+          owned(H5Screate_simple(static_cast<int>(extents.size()), extents.data(), nullptr), H5Sclose)};
 }
 
-/// Memory for `count` rows. It has the axes of the file's rows: between selections of another shape HDF5
-/// copies element by element.
-Hdf5Handle rows_in_memory(std::vector<hsize_t> extents, std::int64_t count) {
-  if (extents.empty()) return owned(H5Screate(H5S_SCALAR), H5Sclose);
-  extents[0] = static_cast<hsize_t>(count);
-  return owned(H5Screate_simple(static_cast<int>(extents.size()), extents.data(), nullptr), H5Sclose);
+/// `first` and `count` are the rows of the selection, for the error.
+void read_selection(const Hdf5Array& array, const Hdf5Array::State& state, const Hdf5Selection& selection,
+                    std::int64_t first, std::int64_t count, Dtype dtype, void* into) {
+  const Hdf5Handle type = state.memory_type(hdf5_type(dtype));
+  if (H5Dread(state.id(), type.id(), selection.memory.id(), selection.file.id(), H5P_DEFAULT, into) >= 0)
+    return;
+  const std::string reason = hdf5_reason();
+  require_filters(array);
+  throw Error(Fault::data,
+              fmt::format("cannot read rows [{}, {}) of {}: {}", first, first + count, array.where(), reason),
+              "the file is truncated or corrupt: copy or create it again");
 }
 
 void check_rows(const Hdf5Array& dataset, std::int64_t first, std::int64_t count, const FlatSpan& into) {
@@ -126,6 +127,16 @@ void check_rows(const Hdf5Array& dataset, std::int64_t first, std::int64_t count
 }
 
 }  // namespace
+
+Hdf5Selection select_rows(hid_t dataset, std::int64_t first, std::int64_t count) {
+  auto space = owned(H5Dget_space(dataset), H5Sclose);
+  Hdf5Box box{{}, shape_of(extents_of(space.id())).extents()};
+  if (box.extents.empty()) return {std::move(space), owned(H5Dget_space(dataset), H5Sclose)};
+  box.corner.resize(box.extents.size());
+  box.corner[0] = first;
+  box.extents[0] = count;
+  return select_box(std::move(space), box);
+}
 
 std::string impossible_extent(hid_t dataset, const Hdf5Storage& storage) {
   std::int64_t stated = storage.dtype ? static_cast<std::int64_t>(size_of(*storage.dtype)) : 1;
@@ -182,20 +193,8 @@ void Hdf5Array::read_rows(std::int64_t first, std::int64_t count, FlatSpan into)
   check_rows(*this, first, count, into);
   if (into.count == 0) return;
   const Hdf5Guard guard;
-  const hid_t id = state_->id();
-  const Shape& stored = state_->compound ? state_->compound->storage.shape : storage().shape;
-  const std::vector<hsize_t> extents(stored.extents().begin(), stored.extents().end());
-  const Hdf5Handle type = state_->memory_type(hdf5_type(into.dtype));
-  const auto file_space = select_rows(id, extents, first, count);
-  const auto memory_space = rows_in_memory(extents, count);
-  const hid_t all = extents.empty() ? H5S_ALL : memory_space.id();
-  if (H5Dread(id, type.id(), all, extents.empty() ? H5S_ALL : file_space.id(), H5P_DEFAULT, into.data) < 0) {
-    const std::string reason = hdf5_reason();
-    require_filters(*this);
-    throw Error(Fault::data,
-                fmt::format("cannot read rows [{}, {}) of {}: {}", first, first + count, where(), reason),
-                "the file is truncated or corrupt: copy or create it again");
-  }
+  read_selection(*this, *state_, select_rows(state_->id(), first, count), first, count, into.dtype,
+                 into.data);
 }
 
 void Hdf5Array::read(FlatSpan into) const {
@@ -207,19 +206,8 @@ void Hdf5Array::read_box(const Hdf5Box& box, std::byte* into) const {
     throw Error(Fault::data, where() + " is an array inside a compound type, which can only be read by rows",
                 "store it as an HDF5 dataset of its own");
   const Hdf5Guard guard;
-  const hid_t id = state_->id();
-  const std::vector<hsize_t> corner(box.corner.begin(), box.corner.end());
-  const std::vector<hsize_t> extents(box.extents.begin(), box.extents.end());
-  const auto file_space = owned(H5Dget_space(id), H5Sclose);
-  H5Sselect_hyperslab(file_space.id(), H5S_SELECT_SET, corner.data(), nullptr, extents.data(), nullptr);
-  const auto memory_space = rows_in_memory(extents, box.extents.front());
-  const Hdf5Handle type = state_->memory_type(hdf5_type(*storage().dtype));
-  if (H5Dread(id, type.id(), memory_space.id(), file_space.id(), H5P_DEFAULT, into) >= 0) return;
-  const std::string reason = hdf5_reason();
-  require_filters(*this);
-  throw Error(Fault::data,
-              fmt::format("cannot read from row {} of {}: {}", box.corner.front(), where(), reason),
-              "the file is truncated or corrupt: copy or create it again");
+  read_selection(*this, *state_, select_box(owned(H5Dget_space(state_->id()), H5Sclose), box),
+                 box.corner.front(), box.extents.front(), *storage().dtype, into);
 }
 
 std::vector<std::byte> Hdf5Array::read_raw_chunk(const std::vector<std::int64_t>& start,
@@ -248,11 +236,8 @@ void Hdf5Array::write_rows(std::int64_t first, std::int64_t count, FlatSpan from
     H5Dset_extent(id, extents.data());
   }
   if (from.count == 0) return;
-  const auto file_space = select_rows(id, extents, first, count);
-  const auto memory_space = rows_in_memory(extents, count);
-  const bool scalar = extents.empty();
-  if (H5Dwrite(id, hdf5_type(from.dtype), scalar ? H5S_ALL : memory_space.id(),
-               scalar ? H5S_ALL : file_space.id(), H5P_DEFAULT, from.data) < 0) {
+  const Hdf5Selection rows = select_rows(id, first, count);
+  if (H5Dwrite(id, hdf5_type(from.dtype), rows.memory.id(), rows.file.id(), H5P_DEFAULT, from.data) < 0) {
     throw Error(Fault::data, fmt::format("cannot write to {}: {}", where(), hdf5_reason()),
                 "check the free space on the disk");
   }

@@ -31,12 +31,8 @@ constexpr InputKind kHdf5Input{
     .what = "the HDF5 file",
     .hint = "check the path; `lockstep data import` and `lockstep data generate` create data files"};
 
-herr_t collect_name(hid_t, const char* name, const H5L_info_t*, void* into) {
-  static_cast<std::vector<std::string>*>(into)->emplace_back(name);
-  return 0;
-}
-
-herr_t collect_attribute(hid_t, const char* name, const H5A_info_t*, void* into) {
+template <class Info>
+herr_t collect_name(hid_t, const char* name, const Info*, void* into) {
   static_cast<std::vector<std::string>*>(into)->emplace_back(name);
   return 0;
 }
@@ -55,8 +51,8 @@ std::vector<std::string> link_names(const Hdf5File::State& file, const std::stri
   std::vector<std::string> names;
   hsize_t start = 0;
   if (object_kind_of(file.id(), parent) != H5I_GROUP) return names;
-  if (H5Literate_by_name(file.id(), parent.c_str(), H5_INDEX_NAME, H5_ITER_INC, &start, collect_name, &names,
-                         H5P_DEFAULT) < 0)
+  if (H5Literate_by_name(file.id(), parent.c_str(), H5_INDEX_NAME, H5_ITER_INC, &start,
+                         collect_name<H5L_info_t>, &names, H5P_DEFAULT) < 0)
     throw cannot("list", file.path, parent);
   return names;
 }
@@ -272,8 +268,8 @@ std::vector<std::string> Hdf5File::attributes(const std::string& object) const {
   const Hdf5Guard guard;
   std::vector<std::string> names;
   hsize_t start = 0;
-  H5Aiterate_by_name(state_->id(), object.c_str(), H5_INDEX_NAME, H5_ITER_INC, &start, collect_attribute,
-                     &names, H5P_DEFAULT);
+  H5Aiterate_by_name(state_->id(), object.c_str(), H5_INDEX_NAME, H5_ITER_INC, &start,
+                     collect_name<H5A_info_t>, &names, H5P_DEFAULT);
   return names;
 }
 
@@ -313,9 +309,7 @@ Hdf5Array Hdf5File::make_dataset(const std::string& name, Dtype dtype, const Sha
 
 void Hdf5File::set_attribute(const std::string& object, const std::string& key, const std::string& text) {
   const Hdf5Guard guard;
-  const auto type = owned(H5Tcopy(H5T_C_S1), H5Tclose);
-  H5Tset_size(type.id(), H5T_VARIABLE);
-  H5Tset_cset(type.id(), H5T_CSET_UTF8);
+  const Hdf5Handle type = variable_string_type(H5T_CSET_UTF8);
   const char* value = text.c_str();
   put_attribute(*state_, object, key, type.id(), {}, &value);
 }

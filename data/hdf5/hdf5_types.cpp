@@ -1,8 +1,6 @@
 #include "data/hdf5/hdf5_types.h"
 
 #include <algorithm>
-#include <array>
-#include <cstdlib>
 #include <string_view>
 #include <vector>
 
@@ -84,34 +82,12 @@ std::optional<Dtype> float_dtype(hid_t type) {
   }
 }
 
-AttributeText variable_strings(hid_t attribute, hid_t space, std::size_t count) {
-  std::vector<char*> texts(count, nullptr);
-  const auto type = owned(H5Tcopy(H5T_C_S1), H5Tclose);
-  const auto stored = owned(H5Aget_type(attribute), H5Tclose);
-  H5Tset_size(type.id(), H5T_VARIABLE);
-  H5Tset_cset(type.id(), H5Tget_cset(stored.id()));
-  if (H5Aread(attribute, type.id(), texts.data()) < 0) return unreadable_attribute();
-  std::string joined;
-  for (std::size_t i = 0; i < count; ++i) {
-    if (i > 0) joined += '\n';
-    if (texts[i] != nullptr) joined += texts[i];
-  }
-  H5Dvlen_reclaim(type.id(), space, H5P_DEFAULT, texts.data());
-  return {joined};
-}
-
-AttributeText fixed_strings(hid_t attribute, hid_t type, std::size_t count) {
-  const std::size_t width = H5Tget_size(type);
-  std::vector<char> bytes(width * count);
-  if (H5Aread(attribute, type, bytes.data()) < 0) return unreadable_attribute();
-  std::string joined;
-  for (std::size_t i = 0; i < count; ++i) {
-    std::string text(bytes.data() + i * width, width);
-    text.resize(std::min(text.find('\0'), text.size()));
-    if (H5Tget_strpad(type) == H5T_STR_SPACEPAD) text.erase(text.find_last_not_of(' ') + 1);
-    joined += (i > 0 ? "\n" : "") + text;
-  }
-  return {joined};
+AttributeText attribute_strings(hid_t attribute, hid_t stored, hid_t space, std::size_t count) {
+  const Hdf5Handle variable = variable_string_type(H5Tget_cset(stored));
+  const hid_t type = H5Tis_variable_str(stored) > 0 ? variable.id() : stored;
+  const auto texts =
+      read_strings(stored, type, space, count, [&](void* into) { return H5Aread(attribute, type, into); });
+  return texts ? AttributeText{fmt::format("{}", fmt::join(*texts, "\n"))} : unreadable_attribute();
 }
 
 template <class T>
@@ -227,8 +203,7 @@ AttributeText attribute_text(hid_t attribute) {
   const auto count = static_cast<std::size_t>(points);
   switch (H5Tget_class(type.id())) {
     case H5T_STRING:
-      return H5Tis_variable_str(type.id()) > 0 ? variable_strings(attribute, space.id(), count)
-                                               : fixed_strings(attribute, type.id(), count);
+      return attribute_strings(attribute, type.id(), space.id(), count);
     case H5T_ENUM:  // h5py's bool
     case H5T_INTEGER:
       return numbers<std::int64_t>(attribute, H5T_NATIVE_INT64, count);
@@ -238,6 +213,34 @@ AttributeText attribute_text(hid_t attribute) {
     default:
       return {{}, type_text(type.id())};
   }
+}
+
+Hdf5Handle variable_string_type(H5T_cset_t characters) {
+  Hdf5Handle type = owned(H5Tcopy(H5T_C_S1), H5Tclose);
+  H5Tset_size(type.id(), H5T_VARIABLE);
+  H5Tset_cset(type.id(), characters);
+  return type;
+}
+
+std::optional<std::vector<std::string>> read_strings(hid_t stored, hid_t type, hid_t space, std::size_t count,
+                                                     const std::function<herr_t(void*)>& read) {
+  std::vector<std::string> texts;
+  if (H5Tis_variable_str(stored) > 0) {
+    std::vector<char*> lent(count, nullptr);  // HDF5 allocates them
+    if (read(lent.data()) < 0) return {};
+    for (const char* text : lent) texts.emplace_back(text == nullptr ? "" : text);
+    H5Dvlen_reclaim(type, space, H5P_DEFAULT, lent.data());
+    return texts;
+  }
+  std::vector<char> bytes(H5Tget_size(type) * static_cast<std::size_t>(H5Sget_select_npoints(space)));
+  if (read(bytes.data()) < 0) return {};
+  const bool has_spaces = H5Tget_strpad(stored) == H5T_STR_SPACEPAD;
+  for (std::size_t i = 0; i < count; ++i) {
+    std::string& text = texts.emplace_back(bytes.data() + i * (bytes.size() / count), bytes.size() / count);
+    text.resize(std::min(text.find('\0'), text.size()));
+    if (has_spaces) text.erase(text.find_last_not_of(' ') + 1);
+  }
+  return texts;
 }
 
 }  // namespace lockstep::data

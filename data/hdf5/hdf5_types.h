@@ -2,6 +2,7 @@
 // data/hdf5_*.cpp only.
 #pragma once
 
+#include <functional>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -100,5 +101,20 @@ struct AttributeText {
 [[nodiscard]] AttributeText attribute_text(hid_t attribute);
 /// By the last failure of HDF5.
 [[nodiscard]] AttributeText unreadable_attribute();
+
+/// Elements in a dataset, and dense memory of the same shape: between selections of different shapes, HDF5
+/// copies element by element.
+struct Hdf5Selection {
+  Hdf5Handle file, memory;
+};
+/// Rows [first, first + count); all of a scalar.
+[[nodiscard]] Hdf5Selection select_rows(hid_t dataset, std::int64_t first, std::int64_t count);
+
+[[nodiscard]] Hdf5Handle variable_string_type(H5T_cset_t characters);
+/// The `count` strings of the type `stored` that `read` puts into memory of `type` and `space`; nothing if it
+/// fails. A string of fixed length may consist of several elements.
+[[nodiscard]] std::optional<std::vector<std::string>> read_strings(hid_t stored, hid_t type, hid_t space,
+                                                                   std::size_t count,
+                                                                   const std::function<herr_t(void*)>& read);
 
 }  // namespace lockstep::data
