@@ -149,12 +149,6 @@ void skip_repeats(const std::vector<std::string>& paths, const std::vector<std::
   }
 }
 
-std::string yaml_string(const std::string& text) {
-  std::string yaml = "'";
-  for (const char c : text) yaml.append(c == '\'' ? 2 : 1, c);
-  return yaml + "'";
-}
-
 void require_plausible_classes(std::vector<std::int32_t> labels, const std::vector<std::string>& names,
                                const Options& settings) {
   std::ranges::sort(labels);

@@ -18,6 +18,11 @@ inline constexpr Setting kSplitsSetting{
     "splits", SettingType::texts, "[]",
     "SPLIT=PATTERN for parts of the paths, such as [train=site1, test=site2/*.h5]; the first match applies; "
     "empty: from the words train, validation and test in the paths"};
+inline constexpr Setting kValidationFractionSetting{
+    "validation_fraction", SettingType::real, "0",
+    "fraction of the samples held out for validation: stratified by class, or the end of the first axis if "
+    "there are no labels",
+    "[0,1)"};
 inline constexpr Setting kKeepCaseSetting{"keep_case", SettingType::boolean, "false",
                                           "class names that differ only in letter case are separate classes"};
 
@@ -54,9 +59,6 @@ class SkippedInputs {
 /// that is held out.
 void skip_repeats(const std::vector<std::string>& paths, const std::vector<std::string>& identities,
                   std::vector<SplitKind>& splits, SkippedInputs& skipped);
-
-/// The text as a YAML string, for the settings of an importer that another one runs.
-[[nodiscard]] std::string yaml_string(const std::string& text);
 
 /// Throws Fault::config if nearly every label is unique, or the class names are measurements, unless the
 /// setting "task" asks for classes.

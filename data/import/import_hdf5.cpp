@@ -8,6 +8,7 @@
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 
+#include "core/config/yaml_text.h"
 #include "core/error.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/hdf5_file.h"
@@ -47,10 +48,7 @@ constexpr Setting kHdf5OwnSettings[] = {
     {"samples_last", SettingType::boolean, "false",
      "the last axis indexes samples, as in a MATLAB array with one row per sample"},
     {"held_back", SettingType::integers, "[]", "indices along the first axis to hold out for validation"},
-    {"validation_fraction", SettingType::real, "0",
-     "fraction of the samples held out for validation: stratified by class, or the end of the first axis if "
-     "there are no labels",
-     "[0,1)"},
+    kValidationFractionSetting,
     kSplitsSetting,
     kKeepCaseSetting,
     {"seed", SettingType::integer, "1", "random seed of the validation split", "[0,inf)"},
@@ -288,7 +286,7 @@ Written import_hdf5(const Options& settings) {
     throw Error(Fault::config, "sample_axes, samples_last and held_back require tensors to be set",
                 "select the HDF5 datasets, for example --tensors '[field=/trefht]'");
   try {
-    return import_samples(settings, true);
+    return import_samples(settings);
   } catch (const Error& error) {
     throw with_contents(error, settings.texts("input"));
   }
@@ -298,13 +296,14 @@ Written import_hdf5(const Options& settings) {
 
 Written repeat_import(const std::vector<std::string>& files, const std::string& mapping,
                       const std::string& options, const std::string& output) {
-  std::string inputs;
-  for (const std::string& file : files) inputs += (inputs.empty() ? "" : ", ") + yaml_string(file);
-  std::vector<std::pair<std::string, std::string>> given{{"input", "[" + inputs + "]"},
-                                                         {"tensors", "[" + yaml_string(mapping) + "]"},
-                                                         {"splits", "[train=*]"},
-                                                         {"compression", "0"},
-                                                         {"output", yaml_string(output)}};
+  YamlValue inputs{YamlForm::list, {}};
+  for (const std::string& file : files) inputs.items.push_back({file, true});
+  std::vector<std::pair<std::string, std::string>> given{
+      {"input", to_text(inputs)},
+      {"tensors", "[" + to_text(YamlScalar{mapping, true}) + "]"},
+      {"splits", "[train=*]"},
+      {"compression", "0"},
+      {"output", to_text(YamlScalar{output, true})}};
   std::istringstream lines(options);
   for (std::string line; std::getline(lines, line);) given.push_back(names_in(line));
   return import_tensors(Options::of(kHdf5Settings, given), false);

@@ -29,10 +29,7 @@ constexpr Setting kNumpyOwnSettings[] = {
     {"labels", SettingType::texts, "[]", ".npy files with the labels or targets of the input", kPath},
     {"tensors", SettingType::texts, "[]",
      "arrays to import, such as [input=arr_0, label=arr_1]; empty: all, under their own names"},
-    {"validation_fraction", SettingType::real, "0",
-     "fraction of the samples held out for validation: stratified by class, or the end of the first axis if "
-     "there are no labels",
-     "[0,1)"},
+    kValidationFractionSetting,
     kSplitsSetting,
     kKeepCaseSetting,
     {"seed", SettingType::integer, "1", "random seed of the validation split", "[0,inf)"},
@@ -177,21 +174,6 @@ std::vector<NumpyArray> named_arrays(std::span<const std::string> files, std::sp
   return all;
 }
 
-/// The scalar settings for the HDF5 importer, with `copy` as its input.
-Options hdf5_settings(const Options& settings, const std::string& copy) {
-  std::vector<std::pair<std::string, std::string>> given{{"input", yaml_string(copy)}};
-  for (const Setting& setting : kNumpySettings) {
-    const std::string_view key = setting.key;
-    if (!settings.given(key)) continue;
-    if (setting.type == SettingType::boolean)
-      given.emplace_back(key, settings.boolean(key) ? "true" : "false");
-    if (setting.type == SettingType::integer) given.emplace_back(key, std::to_string(settings.integer(key)));
-    if (setting.type == SettingType::real) given.emplace_back(key, fmt::format("{}", settings.real(key)));
-    if (setting.type == SettingType::text) given.emplace_back(key, yaml_string(settings.text(key)));
-  }
-  return Options::of(kHdf5Importer.settings, given);
-}
-
 /// Which files became which dataset.
 std::vector<std::string> source_notes(const std::vector<NumpyArray>& arrays) {
   std::map<std::string, std::vector<std::string>> sources;
@@ -238,7 +220,7 @@ Written import_numpy(const Options& settings) {
     return message;
   };
   try {
-    Written written = import_samples(hdf5_settings(settings, copy.path()), false);
+    Written written = import_samples(settings, copy.path());
     std::ranges::transform(written.notes, written.notes.begin(), with_input_names);
     for (auto& [name, origin] : written.origins) origin = with_input_names(origin);
     written.notes.insert(written.notes.end(), copy.notes().begin(), copy.notes().end());

@@ -34,19 +34,20 @@ constexpr const char* kFactsOfSamples[] = {
     "target_deviation", "normalise_target", "fit",       "sources", "source_options"};
 
 /// Importer settings in the words of section "data".
-Options reading_settings(const Options& settings) {
+Options reading_settings(const Options& settings, bool is_copy) {
   std::vector<std::pair<std::string, std::string>> given{
       {"layout", settings.text("layout")}, {"shuffle", "false"}, {"normalise", "false"}};
-  given.emplace_back("unwritten", settings.text("unwritten"));
+
   given.emplace_back("grid_mismatch",
                      "allow");  // each split keeps its coordinates, and training compares them
   for (const char* key : {"classes", "first_label", "ignore_label"})
     given.emplace_back(key, std::to_string(settings.integer(key)));
   const std::string task = settings.text("task");
   given.emplace_back("boxes", task == "auto" ? "auto" : task == "boxes" ? "on" : "off");
+  if (is_copy) return Options::of(loader_settings(), given);
   if (settings.given("box_columns"))
     given.emplace_back("box_columns", fmt::format("[{}]", fmt::join(settings.texts("box_columns"), ", ")));
-  for (const char* key : {"box_coordinates", "bad_boxes", "labelled_flag"})
+  for (const char* key : {"box_coordinates", "bad_boxes", "labelled_flag", "unwritten"})
     if (settings.given(key)) given.emplace_back(key, settings.text(key));
   return Options::of(loader_settings(), given);
 }
@@ -190,8 +191,11 @@ struct PlannedSplit {
 };
 
 /// The first is the training split. Files that have only one split get that of their path instead.
-std::vector<PlannedSplit> plan_splits(const Options& settings, SkippedInputs& skipped, std::string& note) {
-  const std::vector<std::string> paths = input_files(settings.texts("input"), skipped);
+std::vector<PlannedSplit> plan_splits(const Options& settings, const std::string& copy,
+                                      SkippedInputs& skipped, std::string& note) {
+  const std::vector<std::string> paths =
+      copy.empty() ? input_files(settings.texts("input"), skipped) : std::vector{copy};
+  const bool is_stated = copy.empty() && settings.given("splits");
   const std::vector<std::string> stored = splits_of_files(paths);
   const ChosenSplit training = choose_training_split(paths, "train");
   std::vector<SplitKind> kinds(paths.size(), SplitKind::train);
@@ -208,7 +212,7 @@ std::vector<PlannedSplit> plan_splits(const Options& settings, SkippedInputs& sk
     trained.push_back(paths[i]);
     places.push_back(i);
   }
-  if (settings.given("splits")) {
+  if (is_stated) {
     kinds = stated_splits(paths, settings, skipped);
   } else {
     const std::vector<SplitKind> named = splits_in_paths(trained, skipped);
@@ -226,7 +230,7 @@ std::vector<PlannedSplit> plan_splits(const Options& settings, SkippedInputs& sk
       throw unclear_split(source.files.front(), "is held out, but the files have splits of their own");
     if (kind == SplitKind::train || !source.files.empty()) plan.push_back(source);
   }
-  if (plan.size() == 1 && !settings.given("splits")) note = training.note;
+  if (plan.size() == 1 && !is_stated) note = training.note;
   for (const std::string& split : stored) {
     if (split == training.name) continue;
     if (written_name(split) != "train") {
@@ -259,10 +263,10 @@ std::vector<std::int32_t> labels_of(const Dataset& dataset, int target) {
   return labels;
 }
 
-Written import_samples(const Options& settings, bool keeps_origins) {
+Written import_samples(const Options& settings, const std::string& copy) {
   SkippedInputs skipped;
-  ReadingOptions how{.settings = reading_settings(settings)};
-  const std::vector<PlannedSplit> plan = plan_splits(settings, skipped, how.note);
+  ReadingOptions how{.settings = reading_settings(settings, !copy.empty())};
+  const std::vector<PlannedSplit> plan = plan_splits(settings, copy, skipped, how.note);
   const PlannedSplit& training = plan.front();
   // Each sequential reader keeps a block, so many files share a cache instead.
   if (training.files.size() == 1 && plan.back().files.size() == 1)
@@ -278,7 +282,7 @@ Written import_samples(const Options& settings, bool keeps_origins) {
   }
   notes.insert(notes.end(), trained->notes().begin(), trained->notes().end());
   SetWriter writer(settings);
-  SplitCopier copier(writer, *trained, keeps_origins);
+  SplitCopier copier(writer, *trained, copy.empty());
   const auto held = draw(*trained, settings);
   const auto starts = starts_in_split(training.files, training.stored);
   copier.copy("train", *trained, starts, held, false, true);

@@ -11,8 +11,9 @@
 namespace lockstep::data {
 
 /// Writes the input and target of every split, found by their usual names. Takes the importer's settings.
-/// `keeps_origins` is false if the input is a temporary copy.
-[[nodiscard]] Written import_samples(const Options& settings, bool keeps_origins);
+/// The NumPy importer, which has fewer settings and assigns the splits itself, passes its temporary `copy` of
+/// the input.
+[[nodiscard]] Written import_samples(const Options& settings, const std::string& copy = {});
 
 /// Gathers one tensor from other files as an earlier import did, into the split "train" of `output`.
 /// `mapping` is a line of that import's attribute "sources", and `options` is its attribute "source_options".
