@@ -107,4 +107,20 @@ std::string to_lower_ascii(std::string_view text) {
 
 std::string number_text(double number) { return fmt::format("{}", number == 0 ? 0.0 : number); }
 
+std::vector<double> numbers_in(std::string_view text) {
+  std::vector<double> numbers;
+  const char* at = text.data();
+  const char* const end = at + text.size();
+  while (at < end) {
+    if (std::string_view(", ;\t\n()[]").find(*at) != std::string_view::npos) {
+      ++at;
+      continue;
+    }
+    const auto [next, failure] = std::from_chars(at, end, numbers.emplace_back());
+    if (failure != std::errc{}) return {};
+    at = next;
+  }
+  return numbers;
+}
+
 }  // namespace lockstep::data

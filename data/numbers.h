@@ -31,4 +31,7 @@ namespace lockstep::data {
 /// The shortest text that reads back as this number.
 [[nodiscard]] std::string number_text(double number);
 
+/// Parses a list of numbers, as attributes have them. The result is empty if the text is something else.
+[[nodiscard]] std::vector<double> numbers_in(std::string_view text);
+
 }  // namespace lockstep::data

@@ -1,40 +1,23 @@
 // Numbers that describe a dataset: those of attributes, and the one that elements hold that nobody wrote.
 #include <algorithm>
-#include <charconv>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/hdf5_types.h"
+#include "data/numbers.h"
 
 namespace lockstep::data {
 namespace {
 
 constexpr std::size_t kQuoted = 60;  ///< characters of a wrong attribute in its error
 
-/// Numbers separated by spaces or commas; empty when the text holds anything else.
-std::vector<double> numbers_in_text(const std::string& text) {
-  std::vector<double> numbers;
-  const char* at = text.data();
-  const char* const end = at + text.size();
-  while (at < end) {
-    if (*at == ' ' || *at == ',' || *at == '\n') {
-      ++at;
-      continue;
-    }
-    const auto [next, failure] = std::from_chars(at, end, numbers.emplace_back());
-    if (failure != std::errc{}) return {};
-    at = next;
-  }
-  return numbers;
-}
-
 std::vector<double> numbers_of(hid_t attribute, hid_t type) {
   const auto space = owned(H5Aget_space(attribute), H5Sclose);
   const auto count = H5Sget_simple_extent_npoints(space.id());
   const auto kind = H5Tget_class(type);
-  if (kind == H5T_STRING) return numbers_in_text(attribute_text(attribute).text);
+  if (kind == H5T_STRING) return numbers_in(attribute_text(attribute).text);
   if ((kind != H5T_INTEGER && kind != H5T_FLOAT) || count <= 0) return {};
   std::vector<double> values(static_cast<std::size_t>(count));
   return H5Aread(attribute, H5T_NATIVE_DOUBLE, values.data()) < 0 ? std::vector<double>{} : values;

@@ -16,6 +16,7 @@
 #include "core/system/input_file.h"
 #include "core/system/output.h"
 #include "data/hdf5/hdf5_file.h"
+#include "data/numbers.h"
 
 namespace lockstep::data {
 namespace {
@@ -32,13 +33,6 @@ constexpr std::array kOtherFormats{".pt",  ".pth",  ".onnx",    ".npy", ".npz", 
                                    ".tsv", ".json", ".yaml",    ".txt", ".pkl",  ".zip",
                                    ".gz",  ".xz",   ".bz2",     ".zst", ".tar",  ".tgz",
                                    ".png", ".jpg",  ".parquet", ".h5",  ".hdf5", ".safetensors"};
-
-/// ".h5" of "set.H5".
-std::string ending_of(const std::string& path) {
-  std::string ending = std::filesystem::path(path).extension().string();
-  for (char& c : ending) c = c >= 'A' && c <= 'Z' ? static_cast<char>(c - 'A' + 'a') : c;
-  return ending;
-}
 
 /// Files that say what they are by an attribute; older ones are known by what they hold and by a property of
 /// datasets that our writer sets and others leave.
@@ -129,7 +123,7 @@ void check_output(const std::string& path, Fault fault) {
 
 void check_extension(const std::string& path, const std::string& written,
                      const std::vector<std::string>& endings) {
-  const std::string ending = ending_of(path);
+  const std::string ending = to_lower_ascii(std::filesystem::path(path).extension().string());
   if (std::ranges::find(endings, ending) != endings.end()) return;
   if (std::ranges::find(kOtherFormats, ending) == kOtherFormats.end()) return;
   throw Error(

@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <array>
-#include <cctype>
 #include <filesystem>
 #include <fstream>
 #include <span>
@@ -16,6 +15,7 @@
 #include "data/io/bytes_file.h"
 #include "data/io/file_archive.h"
 #include "data/io/globs.h"
+#include "data/numbers.h"
 
 namespace lockstep::data {
 namespace {
@@ -26,15 +26,10 @@ constexpr std::array<std::string_view, 22> kEndings{
     ".jpg", ".jpeg", ".jpe", ".jfif", ".png",  ".gif",  ".bmp", ".webp", ".tif", ".tiff", ".ppm",
     ".pgm", ".pbm",  ".pnm", ".heic", ".heif", ".avif", ".jp2", ".j2k",  ".psd", ".dib",  ".apng"};
 
-std::string lower(std::string text) {
-  for (char& c : text) c = static_cast<char>(std::tolower(static_cast<unsigned char>(c)));
-  return text;
-}
-
 /// Files with another ending are images when they begin as those do that can be read.
 bool is_image(const fs::path& path) {
-  const fs::path name = without_compression_suffix(lower(path.filename().string()));
-  if (std::ranges::find(kEndings, lower(name.extension().string())) != kEndings.end()) return true;
+  const fs::path name = without_compression_suffix(to_lower_ascii(path.filename().string()));
+  if (std::ranges::find(kEndings, to_lower_ascii(name.extension().string())) != kEndings.end()) return true;
   std::array<char, 16> start{};
   std::ifstream file(path, std::ios::binary);
   file.read(start.data(), start.size());
@@ -117,9 +112,10 @@ std::int64_t ImageTree::count() const {
 std::string kind_of_file(const fs::path& path) {
   const std::string name = path.filename().string();
   if (name.starts_with("._")) return "._* (macOS)";
-  if (name == ".DS_Store" || lower(name) == "thumbs.db" || lower(name) == "desktop.ini") return name;
+  if (name == ".DS_Store" || to_lower_ascii(name) == "thumbs.db" || to_lower_ascii(name) == "desktop.ini")
+    return name;
   if (name.starts_with('.')) return "hidden";
-  return path.has_extension() ? "*" + lower(path.extension().string()) : "no extension";
+  return path.has_extension() ? "*" + to_lower_ascii(path.extension().string()) : "no extension";
 }
 
 std::vector<std::string> archives_at(const std::string& path) {
@@ -130,7 +126,7 @@ std::vector<std::string> archives_at(const std::string& path) {
     const std::string name = entry.path().filename();
     if (is_system_name(name)) continue;
     if (entry.is_directory(unknown) || without_image_extension(name) != name) return {};
-    if (has_archive_name(lower(name))) archives.push_back(entry.path());
+    if (has_archive_name(to_lower_ascii(name))) archives.push_back(entry.path());
   }
   std::ranges::sort(archives);
   return archives;
@@ -147,7 +143,9 @@ ImageTree read_image_tree(const std::string& path, SkippedFiles& left_out, std::
 std::string without_image_extension(const std::string& path) {
   const std::size_t dot = path.rfind('.');
   if (dot == std::string::npos) return path;
-  return std::ranges::find(kEndings, lower(path.substr(dot))) == kEndings.end() ? path : path.substr(0, dot);
+  return std::ranges::find(kEndings, to_lower_ascii(path.substr(dot))) == kEndings.end()
+             ? path
+             : path.substr(0, dot);
 }
 
 std::string abbreviated_list(const std::vector<std::string>& names, std::size_t most) {

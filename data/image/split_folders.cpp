@@ -2,13 +2,13 @@
 
 #include <algorithm>
 #include <array>
-#include <cctype>
 #include <map>
 #include <span>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/name_words.h"
 #include "data/split_names.h"
 
 namespace lockstep::data {
@@ -23,24 +23,6 @@ constexpr std::array<std::string_view, 14> kKindsOfFile{
     "images",      "image", "imgs",   "img",        "jpegimages", "pictures", "photos",
     "annotations", "masks", "labels", "annotation", "trimaps",    "mask",     "label"};
 
-/// "SegTrain_2017" becomes seg, train: lower-case runs of letters.
-std::vector<std::string> words_of(const std::string& name) {
-  std::vector<std::string> words;
-  bool open = false;
-  bool small_before = false;
-  for (const char character : name) {
-    const auto c = static_cast<unsigned char>(character);
-    const bool letter = std::isalpha(c) != 0 || c >= 0x80;
-    if (!letter || (small_before && std::isupper(c) != 0)) open = false;
-    small_before = std::islower(c) != 0;
-    if (!letter) continue;
-    if (!open) words.emplace_back();
-    open = true;
-    words.back() += static_cast<char>(std::tolower(c));
-  }
-  return words;
-}
-
 struct Meaning {
   std::string split;  ///< empty: the name means none
   std::string rest;   ///< other words of the name: "seg" of "seg_train"
@@ -48,7 +30,7 @@ struct Meaning {
 
 Meaning meaning_of(const std::string& name) {
   Meaning meaning;
-  for (const auto& word : words_of(name)) {
+  for (const auto& word : name_words(name)) {
     const bool either = word == kEither || word == "evaluation";
     const std::string_view split = either ? kEither : split_name(split_kind(word));
     if (!split.empty() && meaning.split.empty()) {
@@ -140,7 +122,7 @@ void note_others(SplitFolders& found) {
 std::string split_word_in(const std::string& name) { return meaning_of(name).split; }
 
 bool names_a_kind_of_file(const std::string& folder) {
-  const auto words = words_of(folder);
+  const auto words = name_words(folder);
   return words.size() == 1 && std::ranges::find(kKindsOfFile, words[0]) != kKindsOfFile.end();
 }
 

@@ -1,6 +1,5 @@
 // Imports CIFAR binary records: label byte(s), then the red, green and blue planes of 32 x 32.
 #include <algorithm>
-#include <filesystem>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -10,6 +9,7 @@
 #include "data/import/labelled_images.h"
 #include "data/import/tools.h"
 #include "data/io/bytes_file.h"
+#include "data/name_words.h"
 
 namespace lockstep::data {
 namespace {
@@ -59,13 +59,9 @@ void write_records(LabelledImageWriter& images, const std::string& path, std::si
 std::vector<std::string> class_name_lines(const std::string& path) {
   std::vector<std::string> lines;
   if (path.empty()) return lines;
-  const std::string text = read_text(path, kStreamBlock);
-  for (std::size_t at = 0; at < text.size();) {
-    const std::size_t end = std::min(text.find('\n', at), text.size());
-    std::string line = text.substr(at, end - at);
+  for (std::string line : list_items(read_text(path, kStreamBlock))) {
     if (!line.empty() && line.back() == '\r') line.pop_back();
     if (!line.empty()) lines.push_back(line);
-    at = end + 1;
   }
   return lines;
 }

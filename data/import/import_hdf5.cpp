@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <iterator>
 #include <memory>
-#include <sstream>
 
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
@@ -16,6 +15,7 @@
 #include "data/import/gathering.h"
 #include "data/import/import_samples.h"
 #include "data/import/tools.h"
+#include "data/name_words.h"
 #include "data/schema/boxes/box_targets.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
@@ -121,14 +121,8 @@ void add_channel(Shape& shape) {
 
 /// The datasets of "/t2m+/u10", unless one is called that.
 std::vector<std::string> datasets_in(const Hdf5File& file, const std::string& paths) {
-  std::vector<std::string> all;
-  for (std::size_t at = 0; at <= paths.size();) {
-    const std::size_t end =
-        file.has_dataset(paths) ? paths.size() : std::min(paths.find('+', at), paths.size());
-    all.push_back(paths.substr(at, end - at));
-    at = end + 1;
-  }
-  return all;
+  if (file.has_dataset(paths)) return {paths};
+  return list_items(paths + '+', '+');  // keeps an empty last name, which is then reported
 }
 
 StoredTensor open_source(const Hdf5File& file, const std::string& path, const std::string& name,
@@ -304,8 +298,7 @@ Written repeat_import(const std::vector<std::string>& files, const std::string& 
       {"splits", "[train=*]"},
       {"compression", "0"},
       {"output", to_text(YamlScalar{output, true})}};
-  std::istringstream lines(options);
-  for (std::string line; std::getline(lines, line);) given.push_back(names_in(line));
+  for (const std::string& line : list_items(options)) given.push_back(names_in(line));
   return import_tensors(Options::of(kHdf5Settings, given), false);
 }
 

@@ -8,7 +8,6 @@
 #include <filesystem>
 #include <limits>
 #include <optional>
-#include <sstream>
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
@@ -25,6 +24,7 @@
 #include "data/io/numpy_array.h"
 #include "data/io/partial_file.h"
 #include "data/loader/assemble.h"
+#include "data/name_words.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
@@ -79,8 +79,7 @@ double largest_value(const StoredTensor& tensor) {
 
 /// The line of the fact "sources" that the model's input was imported with; empty if there is none.
 std::string input_mapping(const SampleSchema& known) {
-  std::istringstream lines(known.fact("sources"));
-  for (std::string line; std::getline(lines, line);)
+  for (const std::string& line : list_items(known.fact("sources")))
     if (line.starts_with(known.input().name + "=")) return line;
   return {};
 }
@@ -91,8 +90,7 @@ bool is_like_source(const std::string& path, const std::string& mapping) {
   const Hdf5File file = Hdf5File::open(path);
   if (file.attribute("/", "format") == "lockstep data set 1") return false;
   if (!holds_samples(file, "/") && mapping.find_first_of("*+") != std::string::npos) return true;
-  std::istringstream sources(mapping.substr(mapping.find('=') + 1));
-  for (std::string source; std::getline(sources, source, '+');)
+  for (const std::string& source : list_items(mapping.substr(mapping.find('=') + 1), '+'))
     if (file.has_dataset(source) || file.has_dataset(source.substr(0, source.rfind('/')) + "/")) return true;
   return false;
 }

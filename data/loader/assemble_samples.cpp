@@ -12,6 +12,7 @@
 #include "data/elements.h"
 #include "data/loader/assemble.h"
 #include "data/loader/sample_views.h"
+#include "data/numbers.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/check_labels.h"
 #include "data/schema/layout.h"

@@ -11,6 +11,7 @@
 #include "core/excerpt.h"
 #include "data/image/image_tree.h"
 #include "data/loader/assemble.h"
+#include "data/numbers.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/layout.h"
 #include "data/schema/scales.h"

@@ -11,6 +11,7 @@
 #include "core/excerpt.h"
 #include "data/elements.h"
 #include "data/image/image_tree.h"
+#include "data/numbers.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/files/file_survey.h"
 #include "data/schema/hdf5_samples.h"

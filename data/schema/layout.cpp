@@ -2,15 +2,15 @@
 
 #include <algorithm>
 #include <array>
-#include <cctype>
 #include <cstdint>
-#include <sstream>
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/vector/cpu/dtypes.h"
 #include "data/grid.h"
+#include "data/name_words.h"
+#include "data/numbers.h"
 #include "data/schema/converted_rows.h"
 
 namespace lockstep::data {
@@ -61,11 +61,10 @@ bool counts_channels(std::int64_t extent) { return extent == 1 || extent == 3 ||
 
 /// The place of an axis called "channel", "bands" or "c" among names one a line; -1: none.
 int named_channels(const std::string& names) {
-  std::istringstream lines(names);
   int axis = 0;
-  for (std::string name; std::getline(lines, name); ++axis) {
-    std::ranges::transform(name, name.begin(), [](unsigned char c) { return std::tolower(c); });
+  for (const std::string& name : list_items(to_lower_ascii(names))) {
     if (name == "c" || name == "rgb" || name.starts_with("channel") || name.starts_with("band")) return axis;
+    ++axis;
   }
   return -1;
 }

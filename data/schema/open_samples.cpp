@@ -2,13 +2,13 @@
 #include <algorithm>
 #include <iterator>
 #include <optional>
-#include <sstream>
 
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "data/image/image_depth.h"
+#include "data/name_words.h"
 #include "data/schema/boxes/box_targets.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/cf/cf_grid.h"
@@ -42,9 +42,8 @@ void inspect_tensors(SplitPart& part, const Options& settings) {
 }
 
 void name_classes(const SplitPart& part, StoredTensor& target) {
-  std::istringstream names(part.fact("class_names"));
   if (!target.names.empty()) return;
-  for (std::string name; std::getline(names, name);)
+  for (const std::string& name : list_items(part.fact("class_names")))
     target.names[static_cast<std::int64_t>(target.names.size())] = name;
 }
 
@@ -82,8 +81,7 @@ TargetInfo read_pairs(std::vector<SplitPart>& parts, const TensorPair& pair, con
               .spatial_axes = static_cast<int>(settings.integer("spatial_axes")),
               .always_i32 = settings.integer("sample_axes") == 0};
   if (how.trained != nullptr) question.trained_classes = how.trained->classes();
-  std::istringstream names(how.trained == nullptr ? "" : how.trained->fact("class_names"));
-  for (std::string name; std::getline(names, name);) question.names.push_back(name);
+  if (how.trained != nullptr) question.names = list_items(how.trained->fact("class_names"));
   if (question.names.empty()) question.names = how.class_names;
   TargetInfo answer = read_targets(targets, question);
   if (answer.count == 0) answer.count = stated_by(parts);

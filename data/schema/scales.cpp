@@ -14,6 +14,7 @@
 #include "core/error.h"
 #include "core/random.h"
 #include "data/name_words.h"
+#include "data/numbers.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/layout.h"
 #include "data/schema/split_tensors.h"

@@ -12,6 +12,7 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "data/name_words.h"
 #include "data/table/schema.h"
 #include "data/tensor_names.h"
 #include "data/text/tokenizer.h"
@@ -52,13 +53,6 @@ bool say_the_same(const FileMetadata& file, const FileMetadata& learned) {
   return file.text.empty() || learned.text.empty() || file.text == learned.text;
 }
 
-std::vector<std::string> lines_of(const std::string& text) {
-  std::vector<std::string> lines;
-  std::istringstream all(text);
-  for (std::string line; std::getline(all, line);) lines.push_back(line);
-  return lines;
-}
-
 /// What each number of a row means: those that are fed, and a target of numbers. Classes have names.
 std::vector<std::string> meanings_of(const FileMetadata& stated) {
   TableSchema schema = TableSchema::from_text(stated.text, stated.path);
@@ -78,8 +72,7 @@ std::vector<std::string> meanings_of(const FileMetadata& stated) {
 /// The last names of the datasets in "input=/a/t+/a/p".
 std::vector<std::string> joined_names(const std::string& mapping) {
   std::vector<std::string> names;
-  std::istringstream paths(mapping.substr(mapping.find('=') + 1));
-  for (std::string path; std::getline(paths, path, '+');) {
+  for (std::string path : list_items(mapping.substr(mapping.find('=') + 1), '+')) {
     if (path.ends_with("/*")) path.resize(path.size() - 2);
     names.push_back(path.substr(path.rfind('/') + 1));
   }
@@ -124,7 +117,7 @@ std::string columns_mismatch(const FileMetadata& file, const FileMetadata& learn
 
 std::string classes_mismatch(const FileMetadata& file, const FileMetadata& learned) {
   if (say_the_same(file, learned)) return {};
-  const std::vector<std::string> here = lines_of(file.text), there = lines_of(learned.text);
+  const std::vector<std::string> here = list_items(file.text), there = list_items(learned.text);
   const auto [own, known] = std::ranges::mismatch(here, there);
   if (here.size() != there.size() || own == here.end()) return {};
   return fmt::format("'{}' has different classes from '{}': class {} is '{}', not '{}'", file.path,
@@ -132,8 +125,8 @@ std::string classes_mismatch(const FileMetadata& file, const FileMetadata& learn
 }
 
 std::string sources_mismatch(const FileMetadata& file, const FileMetadata& learned) {
-  for (const std::string& own : lines_of(file.text)) {
-    for (const std::string& known : lines_of(learned.text)) {
+  for (const std::string& own : list_items(file.text)) {
+    for (const std::string& known : list_items(learned.text)) {
       const std::vector<std::string> here = joined_names(own), there = joined_names(known);
       if (role_in(own) == role_in(known) && here != there && here.size() > 1 && there.size() > 1)
         return fmt::format("'{}' has other columns than '{}': it was imported with {}, not {}", file.path,

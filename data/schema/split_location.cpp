@@ -1,12 +1,11 @@
 #include "data/schema/split_location.h"
 
 #include <algorithm>
-#include <cctype>
 #include <set>
-#include <sstream>
 
 #include <spdlog/fmt/fmt.h>
 
+#include "data/name_words.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/files/file_survey.h"
 #include "data/split_names.h"
@@ -43,11 +42,7 @@ std::vector<std::string> distinct_files(const std::vector<std::string>& files) {
 /// Points out a file such as "valid_x.h5" among other training files.
 std::string held_out_hint(const std::vector<std::string>& paths) {
   const auto is_held_out = [](const std::string& path) {
-    std::string name = path.substr(path.rfind('/') + 1);
-    std::ranges::replace_if(
-        name, [](unsigned char c) { return std::isalpha(c) == 0; }, ' ');
-    std::istringstream words(name);
-    for (std::string word; words >> word;)
+    for (const std::string& word : name_words(path.substr(path.rfind('/') + 1)))
       if (split_kind(word) != SplitKind::none) return split_kind(word) != SplitKind::train;
     return false;
   };

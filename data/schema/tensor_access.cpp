@@ -4,7 +4,6 @@
 #include <charconv>
 #include <cmath>
 #include <limits>
-#include <sstream>
 #include <string_view>
 
 #include <spdlog/fmt/fmt.h>
@@ -12,6 +11,8 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "data/elements.h"
+#include "data/name_words.h"
+#include "data/numbers.h"
 #include "data/schema/class_labels.h"
 #include "data/schema/scales.h"
 #include "data/schema/split_tensors.h"
@@ -58,22 +59,6 @@ void expect_own_mean(const Dataset& dataset, const std::string& name) {
 }
 
 }  // namespace
-
-std::vector<double> numbers_in(std::string_view text) {
-  std::vector<double> numbers;
-  const char* at = text.data();
-  const char* const end = at + text.size();
-  while (at < end) {
-    if (std::string_view(", ;\t\n()[]").find(*at) != std::string_view::npos) {
-      ++at;
-      continue;
-    }
-    const auto [next, failure] = std::from_chars(at, end, numbers.emplace_back());
-    if (failure != std::errc{}) return {};
-    at = next;
-  }
-  return numbers;
-}
 
 double input_unit(const Dataset& dataset, const TensorSpec& input) {
   const std::vector<double> stated = numbers_in(dataset.fact(kInputUnit));
@@ -170,9 +155,8 @@ void read_tensor(const Dataset& dataset, int tensor, std::span<const std::int64_
 }
 
 std::vector<std::string> names_of_classes(const Dataset& samples, std::int64_t classes) {
-  std::vector<std::string> names;
-  std::istringstream lines(samples.fact("class_names"));
-  for (std::string name; std::getline(lines, name) && std::ssize(names) < classes;) names.push_back(name);
+  std::vector<std::string> names = list_items(samples.fact("class_names"));
+  if (std::ssize(names) > classes) names.resize(static_cast<std::size_t>(std::max<std::int64_t>(0, classes)));
   const std::string first = samples.fact("first_label");
   std::int64_t number = 0;
   std::from_chars(first.data(), first.data() + first.size(), number);

@@ -24,9 +24,6 @@ namespace lockstep::data {
 /// may name it instead.
 [[nodiscard]] std::int64_t ignored_label(const Dataset& dataset, const Options& settings);
 
-/// Parses a list of numbers. The result is empty if the text is something else.
-[[nodiscard]] std::vector<double> numbers_in(std::string_view text);
-
 /// The stored value of an input that stands for 1: 255 for 8-bit images, and for splits that match those.
 [[nodiscard]] double input_unit(const Dataset& dataset, const TensorSpec& input);
 

@@ -1,7 +1,6 @@
 #include "data/schema/cf/cf_grid.h"
 
 #include <algorithm>
-#include <cctype>
 #include <chrono>
 #include <cmath>
 #include <functional>
@@ -11,17 +10,13 @@
 
 #include <zlib.h>
 
+#include "data/numbers.h"
 #include "data/schema/cf/cf_calendar.h"
 
 namespace lockstep::data {
 namespace {
 
 constexpr double kNoPosition = 1e30;  ///< replaces NaN and fill values, so that coordinates can be sorted
-
-std::string folded(std::string text) {
-  std::ranges::transform(text, text.begin(), [](unsigned char c) { return std::tolower(c); });
-  return text;
-}
 
 bool is_any_of(std::string_view word, std::initializer_list<std::string_view> words) {
   return std::ranges::find(words, word) != words.end();
@@ -31,8 +26,8 @@ std::string variable_name(const std::string& path) { return path.substr(path.rfi
 
 /// CF conventions, sections 4.1 to 4.4, and the usual names.
 std::string coordinate_role(const Hdf5File& file, const std::string& path) {
-  const auto attribute = [&](const char* key) { return folded(file.attribute_shown(path, key)); };
-  const std::string name = folded(variable_name(path)), units = attribute("units");
+  const auto attribute = [&](const char* key) { return to_lower_ascii(file.attribute_shown(path, key)); };
+  const std::string name = to_lower_ascii(variable_name(path)), units = attribute("units");
   const std::string standard = attribute("standard_name");
   const bool degrees = units.starts_with("degree");
   if (is_any_of(standard, {"latitude", "longitude", "grid_latitude", "grid_longitude"})) return standard;
@@ -96,7 +91,7 @@ std::vector<double> coordinate_values(const Hdf5File& file, const std::string& p
   std::vector<double> values(static_cast<std::size_t>(shape.count() / (row ? shape[0] : 1)));
   array.read_rows(row.value_or(0), row || shape.rank() == 0 ? 1 : shape[0], flat(std::span(values)));
   const auto scale = file.numbers(path, "scale_factor"), offset = file.numbers(path, "add_offset");
-  const std::string units = folded(file.attribute_shown(path, "units"));
+  const std::string units = to_lower_ascii(file.attribute_shown(path, "units"));
   const double factor = units == "pa"                                    ? 0.01
                         : is_any_of(units, {"rad", "radian", "radians"}) ? 180 / std::numbers::pi
                                                                          : 1;
@@ -214,8 +209,8 @@ std::optional<Coordinate> read_coordinate(const Hdf5File& file, const std::strin
   } else if (storage.dtype) {
     coordinate.values = coordinate_values(file, path, {});
     if (coordinate.role == "time")
-      convert_times(coordinate, folded(file.attribute_shown(path, "units")),
-                    folded(file.attribute_shown(path, "calendar")));
+      convert_times(coordinate, to_lower_ascii(file.attribute_shown(path, "units")),
+                    to_lower_ascii(file.attribute_shown(path, "calendar")));
   }
   if (coordinate.values.empty()) return {};
   return coordinate;
