@@ -133,18 +133,9 @@ void Lister::note_unlabelled(const ImageTree& folder, const std::string& split) 
     listing_.has_splits = false;
     return;
   }
-  std::map<std::string, int> beginnings;
-  for (const auto& image : folder.images) ++beginnings[class_in_name(image)];
-  std::vector<std::string> classes;
-  for (const auto& [name, count] : beginnings)
-    if (!name.empty() && count > 1) classes.push_back(name);
-  const std::string by_name =
-      classes.size() < 2 ? ""
-                         : fmt::format("; if the file names start with the class ({}), use --labels names",
-                                       abbreviated_list(classes, 3));
   throw Error(Fault::data, what,
-              "put each class in its own directory, or use --labels with a file of 'file name, class' lines" +
-                  by_name);
+              "put each class in its own directory, or use --labels with a file of 'file name, class' lines; "
+              "if the file names start with the class, use --labels names");
 }
 
 /// Folders are sorted as text, as torchvision does; numbers of a list by their value.

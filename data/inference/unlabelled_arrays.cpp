@@ -201,8 +201,7 @@ class Arrays final : public UnlabelledSamples {
 
   /// The tensor of a file that has the name that was trained on, or a usual one, or no other beside it.
   [[nodiscard]] std::size_t choose(const std::vector<StoredTensor>& tensors, const std::string& path) const {
-    std::vector<std::string> names;
-    for (const StoredTensor& each : tensors) names.push_back(each.spec.name);
+    const std::vector<std::string> names = names_of_tensors(tensors);
     int found = find_named(names, asked_.name, {});
     if (found < 0) found = find_named(names, "", input_names());
     if (found < 0 && names.size() == 1) found = 0;

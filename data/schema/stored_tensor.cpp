@@ -113,4 +113,10 @@ std::vector<double> read_numbers(const StoredTensor& tensor, std::int64_t first,
   return numbers;
 }
 
+std::vector<std::string> names_of_tensors(const std::vector<StoredTensor>& tensors) {
+  std::vector<std::string> names;
+  for (const StoredTensor& tensor : tensors) names.push_back(tensor.spec.name);
+  return names;
+}
+
 }  // namespace lockstep::data

@@ -65,4 +65,6 @@ void transpose_table(StoredTensor& tensor);
 [[nodiscard]] std::vector<double> read_numbers(const StoredTensor& tensor, std::int64_t first,
                                                std::int64_t count, double gap = kMissing<double>);
 
+[[nodiscard]] std::vector<std::string> names_of_tensors(const std::vector<StoredTensor>& tensors);
+
 }  // namespace lockstep::data

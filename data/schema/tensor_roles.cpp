@@ -12,12 +12,6 @@
 namespace lockstep::data {
 namespace {
 
-std::vector<std::string> names_in_part(const SplitPart& part) {
-  std::vector<std::string> names;
-  for (const auto& tensor : part.tensors) names.push_back(tensor.spec.name);
-  return names;
-}
-
 bool is_token_part(const SplitPart& part, const Options& settings) {
   const std::string given = settings.text("input");
   const auto is_tokens = [](const StoredTensor& each) {
@@ -46,7 +40,7 @@ StoredTensor* find_tensor(SplitPart& part, const std::string& name) {
 std::optional<TensorPair> find_pair(const SplitPart& part, const Options& settings) {
   if (is_token_part(part, settings) || settings.integer("downsample") > 1) return {};
   const std::string given = settings.text("input");
-  const auto names = names_in_part(part);
+  const auto names = names_of_tensors(part.tensors);
   int input = find_named(names, given, input_names());
   const int target = find_named(names, settings.text("target"), target_names());
   // A forecast takes the target's own past instead.
@@ -57,7 +51,7 @@ std::optional<TensorPair> find_pair(const SplitPart& part, const Options& settin
 }
 
 std::string find_field(const SplitPart& part, const Options& settings) {
-  const auto names = names_in_part(part);
+  const auto names = names_of_tensors(part.tensors);
   if (settings.text("input_transform") != "none")
     throw Error(Fault::config, settings.where("input_transform") + " needs an input with a separate target",
                 "set data.input and data.target, or store the transformed values");
@@ -85,7 +79,7 @@ std::optional<TensorPair> find_pair_like(const Dataset& trained, const SplitPart
   const auto learned = trained.sample();
   if (settings.integer("lead") == 0 || learned.size() != 2) return pair;
   if (learned[0].name == learned[1].name) return {};
-  const auto names = names_in_part(part);
+  const auto names = names_of_tensors(part.tensors);
   if (pair || find_named(names, learned[0].name, {}) >= 0) return pair;
   throw Error(Fault::data,
               fmt::format("'{}' has no input '{}', from which the model forecasts '{}'; it has: {}",
@@ -95,7 +89,7 @@ std::optional<TensorPair> find_pair_like(const Dataset& trained, const SplitPart
 
 void infer_measured_tensor(SplitPart& part) {
   if (part.fact("format").empty() || part.fact("mean").empty() || !part.fact("mean_of").empty()) return;
-  const auto names = names_in_part(part);
+  const auto names = names_of_tensors(part.tensors);
   int input = find_named(names, "", input_names());
   const int target = find_named(names, "", target_names());
   if (input < 0 && target >= 0 && names.size() == 2) input = 1 - target;

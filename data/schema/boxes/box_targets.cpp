@@ -36,12 +36,6 @@ void require_box_shape(const StoredTensor& target) {
               "store one row of ymin, xmin, ymax, xmax and class per box, and fill unused rows with -1");
 }
 
-std::vector<std::string> tensor_names_of(const SplitPart& part) {
-  std::vector<std::string> names;
-  for (const StoredTensor& tensor : part.tensors) names.push_back(tensor.spec.name);
-  return names;
-}
-
 /// The name in an entry of SplitPart::beside.
 std::string without_remark(const std::string& entry) { return entry.substr(0, entry.find(" (")); }
 
@@ -63,7 +57,7 @@ void reject_unusable_boxes(const SplitPart& part) {
 /// The input and the tensor that has the name and shape of boxes. Unless boxes are `expected`, any other
 /// common target comes first, and so does a forecast of the input.
 std::optional<TensorPair> pair_by_box_name(const SplitPart& part, const Options& settings, bool expected) {
-  std::vector<std::string> names = tensor_names_of(part);
+  std::vector<std::string> names = names_of_tensors(part.tensors);
   if (!settings.text("target").empty() || settings.integer("downsample") > 1) return {};
   if (!expected && (settings.integer("lead") > 0 || find_named(names, "", target_names()) >= 0)) return {};
   const auto boxes = std::ranges::find_if(part.tensors, looks_like_boxes, &StoredTensor::spec);
@@ -105,7 +99,7 @@ std::optional<TensorPair> find_box_pair(std::vector<SplitPart>& parts, const Rea
 /// counts as unlabelled, so it must have nothing else that may be boxes.
 void unify_boxes(SplitPart& part, const TensorPair& pair, const Options& settings) {
   join_separate_classes(part, settings);
-  const std::vector<std::string> names = tensor_names_of(part);
+  const std::vector<std::string> names = names_of_tensors(part.tensors);
   const int named = find_named(names, pair.target, {});
   auto boxes = named < 0 ? part.tensors.end() : part.tensors.begin() + named;
   if (named < 0 && settings.text("target").empty())
@@ -211,7 +205,7 @@ std::vector<bool> BoxTargets::labelled_samples(SplitPart& part, const StoredTens
   const std::vector<std::string> names =
       given.empty() ? std::vector<std::string>{kLabelledFlag, "labeled"} : std::vector{given};
   for (const std::string& name : names) {
-    const int found = find_named(tensor_names_of(part), name, {});
+    const int found = find_named(names_of_tensors(part.tensors), name, {});
     const StoredTensor* flag = found < 0 ? nullptr : &part.tensors[static_cast<std::size_t>(found)];
     if (flag == nullptr && (given.empty() || follows_training_) && !has_unusable_flag(part, name)) continue;
     if (flag == nullptr || flag->spec.shape.count() != 1)

@@ -144,7 +144,7 @@ TEST_F(ImageFolders, images_without_classes_are_asked_about) {
        "test1/2.jpg"});
   const auto error = refusal();
   EXPECT_TRUE(mentions(error, "no class directories")) << error.what();
-  EXPECT_NE(error.hint().find("(cat, dog), use --labels names"), std::string::npos) << error.hint();
+  EXPECT_NE(error.hint().find("use --labels names"), std::string::npos) << error.hint();
   const auto listing = list("names");
   EXPECT_EQ(labels_of(listing), "train: 0 0 1 1");
   EXPECT_FALSE(listing.has_splits);
