@@ -136,6 +136,8 @@ std::vector<double> area_weights(const Grid& grid) {
   return weights;
 }
 
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Coordinate, name, role, units, axes, values)
+
 std::string grid_to_text(const Grid& grid) {
   nlohmann::json stored{{"shape", grid.shape.extents()},
                         {"dimensions", grid.dimensions},
@@ -143,11 +145,7 @@ std::string grid_to_text(const Grid& grid) {
                         {"fixed_latitudes", grid.fixed_latitudes}};
   for (const Coordinate& each : grid.coordinates) {
     if (each.values.size() <= kMaxStoredValues) {
-      stored["coordinates"].push_back({{"name", each.name},
-                                       {"role", each.role},
-                                       {"units", each.units},
-                                       {"axes", each.axes},
-                                       {"values", each.values}});
+      stored["coordinates"].push_back(each);
     } else if (each.role == "latitude") {
       stored["fixed_latitudes"] = false;
     }
@@ -162,14 +160,7 @@ Grid grid_from_text(const std::string& text, const std::string& origin) {
     grid.shape = Shape(stored.at("shape").get<std::vector<std::int64_t>>());
     stored.at("dimensions").get_to(grid.dimensions);
     stored.at("fixed_latitudes").get_to(grid.fixed_latitudes);
-    for (const auto& each : stored.at("coordinates")) {
-      Coordinate& coordinate = grid.coordinates.emplace_back();
-      each.at("name").get_to(coordinate.name);
-      each.at("role").get_to(coordinate.role);
-      each.at("units").get_to(coordinate.units);
-      each.at("axes").get_to(coordinate.axes);
-      each.at("values").get_to(coordinate.values);
-    }
+    stored.at("coordinates").get_to(grid.coordinates);
     if (is_consistent(grid)) return grid;
   } catch (const nlohmann::json::exception&) {  // reported below
   }

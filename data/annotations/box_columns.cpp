@@ -11,7 +11,6 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
-#include "core/excerpt.h"
 #include "data/numbers.h"
 #include "data/table/layout.h"
 
@@ -193,22 +192,15 @@ class BoxColumnFinder {
     };
     for (std::size_t column = 0; column < columns_.names.size(); ++column)
       if (score(column) > score(columns_.file)) columns_.file = column;
-    if (!search_.columns.file.empty()) columns_.file = selected(search_.columns.file);
+    if (!search_.columns.file.empty())
+      columns_.file = selected_column(path_, columns_.names, search_.columns.file);
     header.mark(columns_.file);
     return columns_.file == named || count_images(columns_.file) > 0;
   }
 
-  [[nodiscard]] std::size_t selected(const std::string& name) const {
-    const auto& names = columns_.names;
-    if (const std::size_t column = find_column(names, name); column < names.size()) return column;
-    for (std::size_t column = 0; column < names.size(); ++column)
-      if (name == std::to_string(column + 1)) return column;
-    throw Error(Fault::data, fmt::format("'{}' has no column '{}'", path_, excerpt(name)),
-                did_you_mean(name, names));
-  }
-
   BoxColumns with_selected_columns() {
-    if (!search_.columns.labels.empty()) columns_.label = selected(search_.columns.labels.front());
+    if (!search_.columns.labels.empty())
+      columns_.label = selected_column(path_, columns_.names, search_.columns.labels.front());
     if (search_.box_columns.empty()) return columns_;
     BoxColumns meant;
     if (search_.box_columns.size() != 4 || !BoxHeader(search_.box_columns).take_coordinates(meant))

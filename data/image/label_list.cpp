@@ -130,14 +130,14 @@ class LabelTable {
     file_ = detect_file_column(exists);
     take_header(exists);
     if (has_header_) file_ = detect_file_column(exists);
-    if (!selected.file.empty()) file_ = column_named(selected.file);
+    if (!selected.file.empty()) file_ = selected_column(path_, names_, selected.file);
     // Totals, units and repeated headers must not influence the choice of the label column.
     std::erase_if(rows_, [&](const LabelRow& row) { return !exists(row[file_]); });
     if (rows_.empty())
       throw Error(Fault::data,
                   fmt::format("'{}': column {} matches none of the images", path_, quoted({file_})),
                   "select another with --file-column");
-    for (const std::string& name : selected.labels) labels_.push_back(column_named(name));
+    for (const std::string& name : selected.labels) labels_.push_back(selected_column(path_, names_, name));
     if (labels_.empty()) labels_ = detect_label_columns();
   }
 
@@ -174,14 +174,6 @@ class LabelTable {
     std::vector<std::string> names;
     for (const std::size_t column : columns) names.push_back("'" + excerpt(names_[column]) + "'");
     return abbreviated_list(names, kMostListedColumns);
-  }
-
-  [[nodiscard]] std::size_t column_named(const std::string& name) const {
-    if (const std::size_t column = find_column(names_, name); column < names_.size()) return column;
-    for (std::size_t column = 0; column < names_.size(); ++column)
-      if (name == std::to_string(column + 1)) return column;
-    throw Error(Fault::data, fmt::format("'{}' has no column '{}'", path_, excerpt(name)),
-                did_you_mean(name, names_));
   }
 
   [[nodiscard]] std::size_t detect_file_column(const ImageLookup& exists) const {

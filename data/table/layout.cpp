@@ -183,6 +183,14 @@ std::size_t find_column(const std::vector<std::string>& names, std::string_view 
   return static_cast<std::size_t>(std::ranges::find_if(names, is_it) - names.begin());
 }
 
+std::size_t selected_column(const std::string& path, const std::vector<std::string>& names,
+                            const std::string& name) {
+  if (const std::size_t column = find_column(names, name); column < names.size()) return column;
+  if (counts_column(name, names.size())) return std::stoul(name) - 1;
+  throw Error(Fault::data, fmt::format("'{}' has no column '{}'", path, excerpt(name)),
+              did_you_mean(name, names));
+}
+
 TableLayout find_layout(const std::string& path, const TableFormat& form,
                         const std::vector<std::string>& wanted) {
   if (form.delimiter == "auto" && form.header != "no" && begins_as_json(path, form.encoding))

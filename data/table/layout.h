@@ -33,6 +33,9 @@ struct TableLayout {
 /// Index of a column, ignoring invisible characters, and case if that is unambiguous; names.size() if it is
 /// not found.
 [[nodiscard]] std::size_t find_column(const std::vector<std::string>& names, std::string_view name);
+/// The same for a name or a position from 1 that the user has given. Throws Fault::data if there is none.
+[[nodiscard]] std::size_t selected_column(const std::string& path, const std::vector<std::string>& names,
+                                          const std::string& name);
 
 /// `wanted` lists required columns: names identify the header row, and numbers are positions in a table
 /// without a header. Throws Fault::data if one is missing (suggesting the closest name), or if it is unclear
