@@ -54,17 +54,6 @@ constexpr std::array kDecoders{
     ImageDecoder{"BMP", decode_bmp},
 };
 
-struct Collector final : RowReceiver {
-  Image image;
-  void begin(std::int64_t height, std::int64_t width) override {
-    image.height = height;
-    image.width = width;
-  }
-  void row(const std::uint8_t* pixels) override {
-    image.pixels.insert(image.pixels.end(), pixels, pixels + 3 * image.width);
-  }
-};
-
 Error foreign(std::span<const std::byte> bytes, const std::string& path) {
   const std::string_view format = image_format(bytes);
   const std::string text(reinterpret_cast<const char*>(bytes.data()), std::min<std::size_t>(bytes.size(), 4));
@@ -143,12 +132,6 @@ ImageTraits decode_rows(std::span<const std::byte> bytes, const std::string& pat
   for (const ImageDecoder& decoder : kDecoders)
     if (decoder.format == format) return decoder.decode(bytes, path, background, rows);
   throw foreign(bytes, path);
-}
-
-Image decode_image(std::span<const std::byte> bytes, const std::string& path) {
-  Collector collector;
-  (void)decode_rows(bytes, path, 0, collector);
-  return std::move(collector.image);
 }
 
 }  // namespace lockstep::data

@@ -80,13 +80,4 @@ inline constexpr const char* kConvertImageHint = "convert it to PNG (ImageMagick
 [[nodiscard]] ImageTraits decode_rows(std::span<const std::byte> bytes, const std::string& path,
                                       std::uint8_t background, RowReceiver& rows);
 
-/// A whole image in memory, row by row, three bytes a pixel.
-struct Image {
-  std::int64_t height = 0;
-  std::int64_t width = 0;
-  std::vector<std::uint8_t> pixels;
-};
-/// The same on black. Throws as decode_rows() does.
-[[nodiscard]] Image decode_image(std::span<const std::byte> bytes, const std::string& path);
-
 }  // namespace lockstep::data

@@ -70,9 +70,6 @@ ExifTransform exif_transform(int orientation) {
           .transposes = orientation >= 5};
 }
 
-SquareImage::SquareImage(std::int64_t size, std::int64_t channels, Dtype dtype)
-    : SquareImage({.size = size, .channels = channels, .dtype = dtype}, false) {}
-
 SquareImage::SquareImage(const SquareFormat& form, bool transposed)
     : form_(form),
       transposed_(transposed),

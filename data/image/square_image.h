@@ -22,7 +22,7 @@ enum class ImageFit : std::uint8_t { crop, pad, stretch };
 /// The stored format of all images in a dataset.
 struct SquareFormat {
   std::int64_t size = 224;
-  std::int64_t channels = 3;
+  std::int64_t channels = 3;    ///< or 1 for greyscale (ITU-R BT.601 luma, like Pillow's "L")
   std::uint8_t background = 0;  ///< grey level behind transparent pixels, and of the padding
   Dtype dtype = Dtype::u8;
   std::int64_t width = 0;  ///< 0: `size`, which is the height
@@ -48,8 +48,6 @@ struct ExifTransform {
 /// Receives an image row by row and keeps only the resized crop.
 class SquareImage final : public RowReceiver {
  public:
-  /// `channels` is 3, or 1 for greyscale (ITU-R BT.601 luma, like Pillow's "L").
-  SquareImage(std::int64_t size, std::int64_t channels, Dtype dtype = Dtype::u8);
   /// Unless `form` is square, `transposed` must say whether the orientation swaps the sides of the image.
   SquareImage(const SquareFormat& form, bool transposed);
   void begin(std::int64_t height, std::int64_t width) override;

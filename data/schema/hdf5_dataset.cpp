@@ -276,11 +276,4 @@ void Hdf5Samples::read_tensor(std::size_t tensor, std::span<const std::int64_t> 
   }
 }
 
-std::unique_ptr<Dataset> open_hdf5(const std::vector<std::string>& files, const std::string& split,
-                                   std::size_t cache_bytes, const std::string& split_key) {
-  auto cache = std::make_unique<BlockCache>(cache_bytes);
-  auto parts = open_parts(files, split, split_key, {}, *cache);
-  return std::make_unique<Hdf5Samples>(split, std::move(cache), std::move(parts));
-}
-
 }  // namespace lockstep::data

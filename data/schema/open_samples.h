@@ -38,17 +38,6 @@ inline constexpr const char* kSplitName = "opened_split";
 /// The setting "cache_mb" in bytes.
 [[nodiscard]] std::size_t cache_bytes_of(const Options& settings);
 
-/// Decoded data that a data set keeps in memory at most, unless told otherwise.
-inline constexpr std::size_t kDefaultCacheBytes = std::size_t{512} << 20;
-
-/// Opens one HDF5 file, several, or globs as one data set, in the order given (globs sorted). `split` picks a
-/// group ("train", "test", "validation", or "/" for the top); files without it are left out when others have
-/// it. Throws Fault::data naming file and cure; `split_key` is the setting that names the split.
-[[nodiscard]] std::unique_ptr<Dataset> open_hdf5(const std::vector<std::string>& files,
-                                                 const std::string& split,
-                                                 std::size_t cache_bytes = kDefaultCacheBytes,
-                                                 const std::string& split_key = "data.split");
-
 /// How a split is to be read.
 struct ReadingOptions {
   Options settings = {};  ///< of loader_settings()
@@ -63,9 +52,11 @@ struct ReadingOptions {
   bool detects = false;                       ///< the loss needs boxes
 };
 
-/// The same as people mean it (docs/reference/data-format.md): channels first, one class number a label
-/// whatever its form, other datasets left out; Dataset::notes() tells what was changed or assumed. Labels are
-/// checked. Throws like open_hdf5(), and Fault::config with a question where a form may mean two things.
+/// Opens a split of HDF5 files or globs as one data set, in the order given. Files without the split are left
+/// out when others have it. The samples are as people mean them (docs/reference/data-format.md): channels
+/// first, one class number a label whatever its form, other datasets left out; Dataset::notes() tells what
+/// was changed or assumed. Labels are checked. Throws Fault::data naming file and cure, and Fault::config
+/// with a question where a form may mean two things.
 [[nodiscard]] std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files,
                                                     const std::string& split, const ReadingOptions& how);
 

@@ -95,10 +95,6 @@ class Pieces {
 
 }  // namespace
 
-void each_piece(std::string_view text, const std::function<void(std::string_view)>& visit) {
-  (void)each_piece(text, true, visit);
-}
-
 std::size_t each_piece(std::string_view text, bool last, const std::function<void(std::string_view)>& visit) {
   // The longest contraction has three bytes: with fewer in sight, an apostrophe may still begin one.
   constexpr std::size_t kContraction = 3;

@@ -9,9 +9,8 @@ namespace lockstep::data {
 
 /// Calls `visit` with one piece after another; together they are the text. A run of bytes that are not UTF-8
 /// is a piece. Thread-safe. Throws Fault::data naming the position when a run is too long for PCRE2.
-void each_piece(std::string_view text, const std::function<void(std::string_view)>& visit);
-/// The same for a text that goes on unless this is its `last` part: visits the pieces that stay the same
-/// whatever follows, and returns where they end.
+/// Unless this is the `last` part of a text, it visits only the pieces that stay the same whatever follows.
+/// Returns where the visited pieces end.
 std::size_t each_piece(std::string_view text, bool last, const std::function<void(std::string_view)>& visit);
 
 }  // namespace lockstep::data

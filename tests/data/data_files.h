@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstdint>
+#include <memory>
 #include <string>
 #include <vector>
 
@@ -10,6 +11,7 @@
 #include "core/error.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/loader/loader.h"
+#include "data/schema/hdf5_samples.h"
 #include "tests/support/scratch_directory.h"
 
 namespace lockstep::data {
@@ -22,6 +24,17 @@ class TemporaryFolder {
  private:
   ScratchDirectory scratch_;
 };
+
+inline constexpr std::size_t kDefaultCacheBytes = std::size_t{512} << 20;
+
+/// A split as it is stored, without the conversions of open_samples().
+inline std::unique_ptr<Dataset> open_hdf5(const std::vector<std::string>& files, const std::string& split,
+                                          std::size_t cache_bytes = kDefaultCacheBytes,
+                                          const std::string& split_key = "data.split") {
+  auto cache = std::make_unique<BlockCache>(cache_bytes);
+  auto parts = open_parts(files, split, split_key, {}, *cache);
+  return std::make_unique<Hdf5Samples>(split, std::move(cache), std::move(parts));
+}
 
 /// Writes a whole dataset.
 template <class T>

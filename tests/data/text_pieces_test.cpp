@@ -22,7 +22,7 @@ using Words = std::vector<std::string>;
 
 Words pieces_of(std::string_view text) {
   Words pieces;
-  each_piece(text, [&](std::string_view piece) { pieces.emplace_back(piece); });
+  each_piece(text, true, [&](std::string_view piece) { pieces.emplace_back(piece); });
   return pieces;
 }
 

@@ -10,6 +10,7 @@
 #include "tests/data/damage.h"
 #include "tests/data/import/image_files.h"
 #include "tests/data/imports.h"
+#include "tests/data/whole_image.h"
 
 namespace lockstep::data::image_formats_test {
 namespace {

@@ -43,7 +43,7 @@ Bytes noise_pixels(int count) {
 TEST(SquareImage, rows_one_by_one_make_the_bits_of_whole_planes) {
   for (const auto& [height, width] : {std::pair(1, 1), {5, 40}, {40, 5}, {37, 23}, {200, 150}}) {
     const Bytes pixels = noise_pixels(height * width);
-    SquareImage square(16, 3);
+    SquareImage square({.size = 16}, false);
     square.begin(height, width);
     for (int row = 0; row < height; ++row)
       square.row(pixels.data() + static_cast<std::ptrdiff_t>(3) * row * width);

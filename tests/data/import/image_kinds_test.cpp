@@ -11,6 +11,7 @@
 #include "data/codec/codec.h"
 #include "data/io/bytes_file.h"
 #include "tests/data/imports.h"
+#include "tests/data/whole_image.h"
 
 namespace lockstep::data::image_kinds_test {
 namespace {

@@ -13,6 +13,7 @@
 #include "data/import/tools.h"
 #include "data/io/bytes_file.h"
 #include "tests/data/data_files.h"
+#include "tests/data/whole_image.h"
 
 namespace lockstep::data::images_test {
 namespace {

@@ -4,6 +4,7 @@
 
 #include "data/codec/codec.h"
 #include "tests/data/data_files.h"
+#include "tests/data/whole_image.h"
 
 namespace lockstep::data::codec_absent_test {
 namespace {
