@@ -7,6 +7,7 @@
 #include "core/random.h"
 #include "data/import/tools.h"
 #include "data/import/weather_boxes.h"
+#include "data/schema/statistics.h"
 
 namespace lockstep::data {
 namespace {
@@ -202,32 +203,6 @@ constexpr Setting kWeatherOwnSettings[] = {
 };
 constexpr auto kWeatherSettings = with_output(kWeatherOwnSettings);
 
-/// Sums for mean and deviation per channel.
-struct ChannelSums {
-  std::array<double, kWeatherChannels> sum{}, squares{};
-  double count = 0;
-  void add(const std::vector<float>& field) {
-    const std::size_t plane = field.size() / kWeatherChannels;
-    for (std::size_t i = 0; i < field.size(); ++i) {
-      sum[i / plane] += static_cast<double>(field[i]);
-      squares[i / plane] += square(static_cast<double>(field[i]));
-    }
-    count += static_cast<double>(plane);
-  }
-  [[nodiscard]] std::vector<double> mean() const {
-    std::vector<double> means;
-    for (const double each : sum) means.push_back(each / count);
-    return means;
-  }
-  [[nodiscard]] std::vector<double> deviation() const {
-    std::vector<double> deviations;
-    for (std::size_t i = 0; i < sum.size(); ++i) {
-      deviations.push_back(std::sqrt(std::max(0.0, squares[i] / count - square(sum[i] / count))));
-    }
-    return deviations;
-  }
-};
-
 Written generate_weather(const Options& settings) {
   if (settings.text("task") == "boxes") return generate_weather_boxes(settings);
   for (const char* key : {"height", "width", "channels", "unlabelled"})
@@ -239,13 +214,13 @@ Written generate_weather(const Options& settings) {
   const auto seed = static_cast<std::uint64_t>(settings.integer("seed"));
   const std::vector<TensorSpec> tensors{{"image", Dtype::f32, Shape{kWeatherChannels, side, side}},
                                         {"label", Dtype::i32, Shape{}}};
-  ChannelSums sums;
+  ChannelStatistics statistics(tensors.front());
   std::int64_t index = 0;
   for (const char* split : {"train", "test"}) {
     writer.begin_split(split, tensors);
     for (const std::int64_t end = index + settings.integer(split); index < end; ++index) {
       const auto sample = weather_sample(seed, index, side);
-      if (split == std::string("train")) sums.add(sample.field);
+      if (split == std::string("train")) static_cast<void>(statistics.add(bytes_of(sample.field), 1));
       const std::array<const std::byte*, 2> blocks{bytes_of(sample.field),
                                                    reinterpret_cast<const std::byte*>(&sample.label)};
       writer.append(1, blocks);
@@ -254,8 +229,8 @@ Written generate_weather(const Options& settings) {
   writer.fact("classes", std::int64_t{kWeatherClasses});
   writer.fact("class_names", kClassNames);
   writer.fact("channel_names", kChannelNames);
-  writer.fact("mean", sums.mean());
-  writer.fact("deviation", sums.deviation());
+  writer.fact("mean", statistics.mean());
+  writer.fact("deviation", statistics.deviation());
   if (!settings.given("source")) writer.fact("source", "lockstep data generate weather");
   return writer.finish();
 }
