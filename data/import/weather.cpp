@@ -4,7 +4,6 @@
 #include <array>
 #include <cmath>
 
-#include "core/random.h"
 #include "data/import/tools.h"
 #include "data/import/weather_boxes.h"
 #include "data/schema/statistics.h"
@@ -28,30 +27,17 @@ double bump(double x) { return 1 / square(1 + x * x); }
 /// Smooth step from -1 to 1.
 double step(double x) { return x / std::sqrt(1 + x * x); }
 
-/// Random numbers of one sample, drawn one after the other.
-class Draws {
- public:
-  Draws(std::uint64_t seed, std::int64_t index)
-      : random_(seed, "weather", static_cast<std::uint64_t>(index)) {}
-  double between(double low, double high) {
-    return low + (high - low) * static_cast<double>(random_.uniform(next_++));
-  }
-  double sign() { return between(0, 1) < 0.5 ? -1 : 1; }
-  /// A unit vector; the rational parametrisation of the circle needs no sine.
-  Vector direction() {
-    const double t = between(-1, 1);
-    const double flip = sign();
-    return {(1 - t * t) / (1 + t * t) * flip, 2 * t / (1 + t * t) * flip};
-  }
-  Vector point(double reach) {
-    const double x = between(-reach, reach);
-    return {x, between(-reach, reach)};
-  }
+/// A unit vector; the rational parametrisation of the circle needs no sine.
+Vector draw_direction(WeatherDraws& draws) {
+  const double t = draws.between(-1, 1);
+  const double flip = draws.sign();
+  return {(1 - t * t) / (1 + t * t) * flip, 2 * t / (1 + t * t) * flip};
+}
 
- private:
-  RandomSource random_;
-  std::uint64_t next_ = 0;
-};
+Vector draw_point(WeatherDraws& draws, double reach) {
+  const double x = draws.between(-reach, reach);
+  return {x, draws.between(-reach, reach)};
+}
 
 class Field {
  public:
@@ -85,7 +71,7 @@ class Field {
 };
 
 /// Random values on a coarse lattice, smoothly interpolated.
-void add_noise(Field& field, Channel channel, Draws& draws, int cells, double strength) {
+void add_noise(Field& field, Channel channel, WeatherDraws& draws, int cells, double strength) {
   const auto points = static_cast<std::size_t>(cells) + 1;
   std::vector<double> lattice(points * points);
   for (double& value : lattice) value = draws.between(-strength, strength);
@@ -104,17 +90,17 @@ void add_noise(Field& field, Channel channel, Draws& draws, int cells, double st
   });
 }
 
-void add_background(Field& field, Draws& draws) {
+void add_background(Field& field, WeatherDraws& draws) {
   for (const Channel channel : {kTemperature, kMoisture, kWindEast, kWindNorth}) {
     const double offset = draws.between(-1.5, 1.5);
-    const Vector slope = draws.point(0.7);
+    const Vector slope = draw_point(draws, 0.7);
     field.add(channel, [&](Vector at) { return offset + slope.x * at.x + slope.y * at.y; });
     for (const auto& [cells, strength] : {std::pair(3, 0.8), std::pair(7, 0.45), std::pair(31, 0.45)}) {
       add_noise(field, channel, draws, cells, strength);
     }
   }
   for (int blob = 0; blob < 2; ++blob) {
-    const Vector centre = draws.point(1);
+    const Vector centre = draw_point(draws, 1);
     const double radius = draws.between(0.35, 0.7);
     const double strength = draws.between(-1.2, 1.2);
     field.add(kMoisture, [&](Vector at) {
@@ -124,8 +110,8 @@ void add_background(Field& field, Draws& draws) {
 }
 
 /// A vortex of either sense with a moist, warm core.
-void add_cyclone(Field& field, Draws& draws) {
-  const Vector centre = draws.point(0.65);
+void add_cyclone(Field& field, WeatherDraws& draws) {
+  const Vector centre = draw_point(draws, 0.65);
   const double radius = draws.between(0.14, 0.3);
   const double strength = draws.between(1.6, 3.6);
   const double spin = draws.sign() * strength;
@@ -143,8 +129,8 @@ void add_cyclone(Field& field, Draws& draws) {
 struct Curve {
   Vector point, along;
   double curvature;
-  explicit Curve(Draws& draws)
-      : point(draws.point(0.5)), along(draws.direction()), curvature(draws.between(-0.5, 0.5)) {}
+  explicit Curve(WeatherDraws& draws)
+      : point(draw_point(draws, 0.5)), along(draw_direction(draws)), curvature(draws.between(-0.5, 0.5)) {}
   [[nodiscard]] double length(Vector at) const {
     return along.x * (at.x - point.x) + along.y * (at.y - point.y);
   }
@@ -154,7 +140,7 @@ struct Curve {
 };
 
 /// A sharp change of temperature and of the wind along the line, with a weak band of moisture.
-void add_front(Field& field, Draws& draws) {
+void add_front(Field& field, WeatherDraws& draws) {
   const Curve line(draws);
   const double width = draws.between(0.04, 0.1);
   const double strength = draws.between(1.6, 3.2) * draws.sign();
@@ -167,7 +153,7 @@ void add_front(Field& field, Draws& draws) {
 }
 
 /// A long narrow filament of moisture with wind along it.
-void add_river(Field& field, Draws& draws) {
+void add_river(Field& field, WeatherDraws& draws) {
   const Curve line(draws);
   const double width = draws.between(0.1, 0.2);
   const double reach = draws.between(1.2, 2.4);
@@ -181,7 +167,7 @@ void add_river(Field& field, Draws& draws) {
   field.add(kWindNorth, [&](Vector at) { return wind * line.along.y * stream(at); });
 }
 
-using Event = void (*)(Field&, Draws&);
+using Event = void (*)(Field&, WeatherDraws&);
 constexpr std::array<Event, kWeatherClasses> kEvents{nullptr, add_cyclone, add_front, add_river};
 constexpr const char* kClassNames = "calm\ncyclone\nfront\nriver";
 constexpr const char* kChannelNames = "temperature\nmoisture\nwind_east\nwind_north";
@@ -238,7 +224,7 @@ Written generate_weather(const Options& settings) {
 }  // namespace
 
 WeatherSample weather_sample(std::uint64_t seed, std::int64_t index, std::int64_t side) {
-  Draws draws(seed, index);
+  WeatherDraws draws(seed, "weather", index);
   Field field(side);
   add_background(field, draws);
   const auto label = static_cast<std::int32_t>(index % kWeatherClasses);

@@ -8,7 +8,6 @@
 
 #include <spdlog/fmt/fmt.h>
 
-#include "core/random.h"
 #include "data/loader/move_boxes.h"
 #include "data/schema/boxes/box_targets.h"
 #include "data/schema/statistics.h"
@@ -23,20 +22,6 @@ constexpr std::int64_t kMapBoxRows = 15;  ///< as in ExtremeWeather
 constexpr int kMostStorms = 5;
 constexpr double kCalmShare = 0.125;  ///< of the frames
 constexpr float kMapRounding = 64;    ///< values are multiples of 1/64, which compress well
-
-/// The random numbers of one part of a frame, in sequence.
-class MapDraws {
- public:
-  MapDraws(std::uint64_t seed, const std::string& purpose, std::int64_t frame)
-      : random_(seed, purpose, static_cast<std::uint64_t>(frame)) {}
-  double between(double low, double high) {
-    return low + (high - low) * static_cast<double>(random_.uniform(next_++));
-  }
-
- private:
-  RandomSource random_;
-  std::uint64_t next_ = 0;
-};
 
 /// An event with an elliptic outline. Lengths are in pixels.
 struct Storm {
@@ -66,7 +51,7 @@ struct Storm {
   }
 };
 
-Storm draw_storm(MapDraws& draws, PlaneSize size) {
+Storm draw_storm(WeatherDraws& draws, PlaneSize size) {
   // Semi-axes on a grid of 64 x 96: the least and greatest length, and the breadth as a share of it.
   constexpr std::array<std::array<double, 3>, kStormKinds> kSizes{{{4, 6, 1}, {9, 14, 0.85}, {13, 20, 0.2}}};
   const auto height = static_cast<double>(size.height), width = static_cast<double>(size.width);
@@ -81,12 +66,12 @@ Storm draw_storm(MapDraws& draws, PlaneSize size) {
   storm.y = draws.between(storm.reach_y(), height - storm.reach_y());
   storm.x = draws.between(0, width);
   storm.strength = draws.between(2, 3.5);
-  storm.spin = draws.between(0, 1) < 0.5 ? -1 : 1;
+  storm.spin = draws.sign();
   return storm;
 }
 
 /// Events whose boxes do not overlap.
-std::vector<Storm> draw_storms(MapDraws& draws, PlaneSize size) {
+std::vector<Storm> draw_storms(WeatherDraws& draws, PlaneSize size) {
   std::vector<Storm> storms;
   if (draws.between(0, 1) < kCalmShare) return storms;
   for (auto tries = static_cast<int>(draws.between(2, kMostStorms + 1)); tries > 0; --tries) {
@@ -118,7 +103,8 @@ std::vector<LabelledBox> boxes_of_storms(const std::vector<Storm>& storms, Plane
 }
 
 /// Adds random values on a lattice of `cells` x `cells`, smoothly interpolated and periodic along the width.
-void add_periodic_noise(float* plane, PlaneSize size, MapDraws& draws, std::size_t cells, double strength) {
+void add_periodic_noise(float* plane, PlaneSize size, WeatherDraws& draws, std::size_t cells,
+                        double strength) {
   std::vector<float> lattice((cells + 1) * cells);
   for (float& value : lattice) value = static_cast<float>(draws.between(-strength, strength));
   const auto places = [cells](std::int64_t pixels) {
@@ -160,7 +146,7 @@ void add_storm(float* plane, PlaneSize size, std::size_t channel, const Storm& s
   }
 }
 
-std::vector<float> draw_map(MapDraws& draws, const Shape& shape, const std::vector<Storm>& storms) {
+std::vector<float> draw_map(WeatherDraws& draws, const Shape& shape, const std::vector<Storm>& storms) {
   const PlaneSize size{shape[1], shape[2]};
   std::vector<float> map(static_cast<std::size_t>(shape.count()));
   for (std::int64_t channel = 0; channel < shape[0]; ++channel) {
@@ -210,7 +196,7 @@ Written generate_weather_boxes(const Options& settings) {
     const double share = train ? settings.real("unlabelled") : 0;
     writer.begin_split(split, tensors);
     for (std::int64_t frame = 0; frame < frames; ++frame) {
-      MapDraws draws(seed, "weather " + split, frame);
+      WeatherDraws draws(seed, "weather " + split, frame);
       const std::vector<Storm> storms = draw_storms(draws, {shape[1], shape[2]});
       const std::vector<float> map = draw_map(draws, shape, storms);
       if (train) static_cast<void>(statistics.add(bytes_of(map), 1));
