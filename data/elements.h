@@ -5,6 +5,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <limits>
+#include <optional>
 #include <type_traits>
 
 #include "core/inline.h"
@@ -63,5 +64,8 @@ inline constexpr T kMissing = std::is_integral_v<T> ? std::numeric_limits<T>::mi
 /// How many elements of `count` samples are missing.
 [[nodiscard]] std::int64_t count_missing(const TensorSpec& tensor, const std::byte* samples,
                                          std::int64_t count);
+
+/// The dtype that holds every value of a stored type. `kind` is NumPy's: 'b', 'u', 'i' or 'f'.
+[[nodiscard]] std::optional<Dtype> dtype_holding(char kind, std::size_t bytes);
 
 }  // namespace lockstep::data

@@ -7,6 +7,7 @@
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 
+#include "data/elements.h"
 #include "data/hdf5/hdf5_file.h"
 
 namespace lockstep::data {
@@ -54,32 +55,7 @@ std::string number_type_text(hid_t type, const char* letter) {
 }
 
 std::optional<Dtype> integer_dtype(hid_t type) {
-  const bool is_signed = H5Tget_sign(type) == H5T_SGN_2;
-  switch (H5Tget_size(type)) {
-    case 1:
-      return is_signed ? Dtype::i32 : Dtype::u8;
-    case 2:
-      return is_signed ? Dtype::i32 : Dtype::u16;
-    case 4:
-      return is_signed ? Dtype::i32 : Dtype::i64;
-    case 8:
-      return Dtype::i64;
-    default:
-      return std::nullopt;
-  }
-}
-
-std::optional<Dtype> float_dtype(hid_t type) {
-  switch (H5Tget_size(type)) {
-    case 2:
-      return H5Tget_ebias(type) == 127 ? Dtype::bf16 : Dtype::f16;
-    case 4:
-      return Dtype::f32;
-    case 8:
-      return Dtype::f64;
-    default:
-      return std::nullopt;
-  }
+  return dtype_holding(H5Tget_sign(type) == H5T_SGN_2 ? 'i' : 'u', H5Tget_size(type));
 }
 
 AttributeText attribute_strings(hid_t attribute, hid_t stored, hid_t space, std::size_t count) {
@@ -152,7 +128,8 @@ std::optional<Dtype> dtype_of_type(hid_t type) {
     case H5T_INTEGER:
       return integer_dtype(type);
     case H5T_FLOAT:
-      return float_dtype(type);
+      if (H5Tget_size(type) == 2 && H5Tget_ebias(type) == 127) return Dtype::bf16;
+      return dtype_holding('f', H5Tget_size(type));
     case H5T_BITFIELD:  // PyTables' bool
       return H5Tget_size(type) == 1 ? std::optional(Dtype::u8) : std::nullopt;
     case H5T_ENUM: {

@@ -10,6 +10,7 @@
 
 #include "core/error.h"
 #include "core/system/input_file.h"
+#include "data/elements.h"
 #include "data/io/globs.h"
 #include "data/io/utf8.h"
 #include "data/io/zip_archive.h"
@@ -30,35 +31,6 @@ void widen_elements(std::vector<std::byte>& bytes) {
     const To wide = narrow;  // NOLINT(bugprone-signed-char-misuse): int8 is a number here
     std::memcpy(&bytes[i * sizeof(To)], &wide, sizeof(To));
   }
-}
-
-struct NumpyType {
-  char kind;
-  std::size_t bytes;
-  Dtype dtype;
-  void (*widen)(std::vector<std::byte>&) = nullptr;
-};
-
-/// The same mapping as for HDF5 datasets.
-constexpr NumpyType kNumpyTypes[] = {
-    {'b', 1, Dtype::u8},
-    {'u', 1, Dtype::u8},
-    {'u', 2, Dtype::u16},
-    {'u', 4, Dtype::i64, widen_elements<std::uint32_t, std::int64_t>},
-    {'u', 8, Dtype::i64},
-    {'i', 1, Dtype::i32, widen_elements<std::int8_t, std::int32_t>},
-    {'i', 2, Dtype::i32, widen_elements<std::int16_t, std::int32_t>},
-    {'i', 4, Dtype::i32},
-    {'i', 8, Dtype::i64},
-    {'f', 2, Dtype::f16},
-    {'f', 4, Dtype::f32},
-    {'f', 8, Dtype::f64},
-};
-
-const NumpyType* find_numpy_type(const NumpyHeader& header) {
-  for (const NumpyType& type : kNumpyTypes)
-    if (type.kind == header.kind && type.bytes == header.item_bytes) return &type;
-  return nullptr;
 }
 
 std::vector<std::byte> to_row_major(const std::vector<std::byte>& stored, const NumpyHeader& header) {
@@ -122,10 +94,7 @@ NumpyArray describe_numpy_array(std::string name, std::function<ByteStream()> op
 
 }  // namespace
 
-std::optional<Dtype> NumpyArray::dtype() const {
-  const NumpyType* const type = find_numpy_type(header);
-  return type == nullptr ? std::nullopt : std::optional(type->dtype);
-}
+std::optional<Dtype> NumpyArray::dtype() const { return dtype_holding(header.kind, header.item_bytes); }
 
 bool NumpyArray::is_text() const {
   return (header.kind == 'U' || header.kind == 'S') && header.shape.rank() > 0 &&
@@ -133,11 +102,13 @@ bool NumpyArray::is_text() const {
 }
 
 void NumpyArray::read_rows(const std::function<void(std::int64_t rows, FlatSpan values)>& consume) const {
-  const NumpyType& type = *find_numpy_type(header);
+  const Dtype type = *dtype();
   each_numpy_block(*this, [&](std::size_t rows, std::vector<std::byte>& bytes) {
-    const auto count = static_cast<std::int64_t>(bytes.size() / type.bytes);
-    if (type.widen != nullptr) type.widen(bytes);
-    consume(static_cast<std::int64_t>(rows), {bytes.data(), count, type.dtype});
+    const auto count = static_cast<std::int64_t>(bytes.size() / header.item_bytes);
+    if (header.kind == 'u' && header.item_bytes == 4) widen_elements<std::uint32_t, std::int64_t>(bytes);
+    if (header.kind == 'i' && header.item_bytes == 1) widen_elements<std::int8_t, std::int32_t>(bytes);
+    if (header.kind == 'i' && header.item_bytes == 2) widen_elements<std::int16_t, std::int32_t>(bytes);
+    consume(static_cast<std::int64_t>(rows), {bytes.data(), count, type});
   });
 }
 
