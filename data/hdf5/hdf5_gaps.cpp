@@ -6,7 +6,6 @@
 #include <cstdlib>
 #include <filesystem>
 #include <set>
-#include <sstream>
 
 #include <sys/resource.h>
 
@@ -15,6 +14,7 @@
 #include "core/error.h"
 #include "data/hdf5/hdf5_filters.h"
 #include "data/hdf5/hdf5_types.h"
+#include "data/name_words.h"
 
 namespace lockstep::data {
 namespace {
@@ -37,9 +37,9 @@ std::vector<std::filesystem::path> prefix_directories(const char* variable,
                                                       const std::filesystem::path& file) {
   constexpr std::string_view kOrigin = "${ORIGIN}";
   const char* const value = std::getenv(variable);
-  std::istringstream list(value == nullptr ? "" : value);
+
   std::vector<std::filesystem::path> directories;
-  for (std::string each; std::getline(list, each, ':');) {
+  for (std::string each : list_items(value == nullptr ? "" : value, ':')) {
     if (each.starts_with(kOrigin))
       each.replace(0, kOrigin.size(), std::filesystem::absolute(file).parent_path().string() + "/");
     directories.emplace_back(each);

@@ -14,6 +14,7 @@
 #include "core/excerpt.h"
 #include "core/json_text.h"
 #include "data/io/utf8.h"
+#include "data/name_words.h"
 #include "data/text/bpe_pieces.h"
 #include "data/text/tokenizer.h"
 
@@ -112,11 +113,8 @@ void Bpe::read_merges(std::string_view text, const std::unordered_map<std::strin
     return found->second;
   };
   int line = 0;
-  for (std::size_t at = 0; at < text.size();) {
-    const std::size_t end = std::min(text.find('\n', at), text.size());
-    std::string_view row = text.substr(at, end - at);
-    if (row.ends_with('\r')) row.remove_suffix(1);
-    at = end + 1;
+  for (std::string row : list_items(std::string(text))) {
+    if (row.ends_with('\r')) row.pop_back();
     if (++line == 1 && row.starts_with("#version")) continue;
     if (row.empty()) continue;
     const std::size_t space = row.find(' ');

@@ -23,12 +23,6 @@ using nlohmann::json;
 
 using Tokens = std::vector<std::int32_t>;
 
-Tokens whole(const Tokenizer& tokenizer, std::string_view text) {
-  Tokens tokens;
-  (void)tokenizer.encode_part(text, true, tokens);
-  return tokens;
-}
-
 void check_id(std::int32_t token, std::int64_t size) {
   if (token >= 0 && token < size) return;
   throw Error(Fault::data, fmt::format("token {} is out of range for vocabulary size {}", token, size),
@@ -39,9 +33,6 @@ class Bytes final : public Tokenizer {
  public:
   [[nodiscard]] std::string_view kind() const noexcept override { return "bytes"; }
   [[nodiscard]] std::int64_t vocabulary_size() const noexcept override { return 256; }
-  [[nodiscard]] std::vector<std::int32_t> encode(std::string_view text) const override {
-    return whole(*this, text);
-  }
   [[nodiscard]] std::size_t encode_part(std::string_view text, bool /*last*/, Tokens& tokens) const override {
     tokens.reserve(tokens.size() + text.size());
     for (const char byte : text) tokens.push_back(static_cast<unsigned char>(byte));
@@ -87,9 +78,6 @@ class Characters final : public Tokenizer {
   [[nodiscard]] std::string_view kind() const noexcept override { return "characters"; }
   [[nodiscard]] std::int64_t vocabulary_size() const noexcept override {
     return static_cast<std::int64_t>(characters_.size());
-  }
-  [[nodiscard]] std::vector<std::int32_t> encode(std::string_view text) const override {
-    return whole(*this, text);
   }
   [[nodiscard]] std::size_t encode_part(std::string_view text, bool last, Tokens& tokens) const override {
     return each_character(text, last, [&](std::uint32_t character, std::size_t at) {
@@ -152,6 +140,12 @@ constexpr InputKind kTokenizerFile{.what = "the tokenizer file", .most_bytes = k
 
 }  // namespace
 
+std::vector<std::int32_t> Tokenizer::encode(std::string_view text) const {
+  Tokens tokens;
+  (void)encode_part(text, true, tokens);
+  return tokens;
+}
+
 std::unique_ptr<Tokenizer> byte_tokenizer() { return std::make_unique<Bytes>(); }
 
 std::unique_ptr<Tokenizer> character_tokenizer(std::string_view corpus) {
@@ -200,7 +194,7 @@ std::vector<std::int32_t> encode_prompt(const Tokenizer& tokenizer, std::string_
   if (prompt.starts_with(kUtf8Mark)) prompt.remove_prefix(kUtf8Mark.size());
   std::string text(prompt);
   if (tokenizer.kind() != "bytes") (void)unify_line_ends(text, 0);
-  return whole(tokenizer, text);
+  return tokenizer.Tokenizer::encode(text);  // unlike GPT-2's own, it recognises kEndOfText
 }
 
 }  // namespace lockstep::data

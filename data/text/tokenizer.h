@@ -22,7 +22,7 @@ class Tokenizer {
   /// Ids are 0 ... vocabulary_size() - 1.
   [[nodiscard]] virtual std::int64_t vocabulary_size() const noexcept = 0;
   /// Thread-safe. Throws Fault::data naming the position when the text has something without a token.
-  [[nodiscard]] virtual std::vector<std::int32_t> encode(std::string_view text) const = 0;
+  [[nodiscard]] virtual std::vector<std::int32_t> encode(std::string_view text) const;
   /// Encodes a long text that comes in parts: appends the tokens that no later part can change, of all that
   /// is left when this is the `last`. Returns how many bytes they stand for; the next part starts behind
   /// these. Here "<|endoftext|>" parts documents and is one token where the vocabulary has it; in encode() it

@@ -3,9 +3,9 @@
 #include "data/text/tokenizer_json.h"
 
 #include <cstdint>
-#include <sstream>
 
 #include "core/json_text.h"
+#include "data/name_words.h"
 #include "data/text/bpe.h"
 
 namespace lockstep::data {
@@ -28,8 +28,7 @@ json bytes_by_id() {
 /// The merges of vocab.bpe, without its version and empty lines.
 json merges_in(const std::string& text) {
   json merges = json::array();
-  std::istringstream lines(text);
-  for (std::string line; std::getline(lines, line);) {
+  for (std::string line : list_items(text)) {
     if (line.ends_with('\r')) line.pop_back();
     if (!line.empty() && !(merges.empty() && line.starts_with("#version"))) merges.push_back(line);
   }
