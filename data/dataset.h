@@ -31,6 +31,10 @@ struct TensorSpec {
   std::shared_ptr<const Grid> grid = {};       ///< coordinates (data/grid.h); null if there are none
   bool boxes = false;                          ///< validated bounding boxes (data/boxes.h)
   [[nodiscard]] std::size_t bytes() const { return static_cast<std::size_t>(shape.count()) * size_of(dtype); }
+  /// "image u8 [3, 32, 32]".
+  [[nodiscard]] std::string text() const {
+    return name + " " + std::string(name_of(dtype)) + " " + shape.text();
+  }
 };
 
 /// Destination of a read: one host block per tensor of sample(), each [indices.size(), shape...]. A null

@@ -28,7 +28,7 @@ void ImageReport::add(const std::string& path, const ImageTraits& traits) {
                                       !traits.warning.empty()};
   for (std::size_t i = 0; i < kTraits; ++i) {
     if (has.at(i) && seen_.at(i).images++ == 0)
-      seen_.at(i).first = i == kWarned ? path + ": " + traits.warning : path;
+      seen_.at(i).first = i + 1 == kTraits ? path + ": " + traits.warning : path;
   }
 }
 

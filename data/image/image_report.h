@@ -28,19 +28,7 @@ class ImageReport {
                                                Dtype dtype) const;
 
  private:
-  enum Trait : std::size_t {
-    kGrey,
-    kCmyk,
-    kPalette,
-    kEightBits,
-    kSixteenBits,
-    kMoreFrames,
-    kExtraBand,
-    kTransparent,
-    kReoriented,
-    kWarned,
-    kTraits
-  };
+  static constexpr std::size_t kTraits = 10;  ///< in the order of notes(); the last is a decoder's warning
   struct Seen {
     std::int64_t images = 0;
     std::string first;

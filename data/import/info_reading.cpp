@@ -13,6 +13,7 @@
 #include "data/schema/split_location.h"
 
 namespace lockstep::data {
+
 std::string describe_reading(const std::string& path) {
   std::ostringstream out;
   std::set<std::string> notes;
@@ -23,8 +24,7 @@ std::string describe_reading(const std::string& path) {
     try {
       const auto set = open_samples({path}, split, {.settings = settings});
       out << fmt::format("  {}: {} samples of", split, set->size());
-      for (const auto& tensor : set->sample())
-        out << fmt::format(" {} {} {}", tensor.name, name_of(tensor.dtype), tensor.shape.text());
+      for (const auto& tensor : set->sample()) out << ' ' << tensor.text();
       if (box_tensor(*set) >= 0) out << " (bounding boxes)";
       out << (set->classes() > 0 ? fmt::format(", {} classes\n", set->classes()) : "\n");
       notes.insert(set->notes().begin(), set->notes().end());

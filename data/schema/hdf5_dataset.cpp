@@ -44,9 +44,7 @@ bool same_tensors(const std::vector<TensorSpec>& a, const std::vector<StoredTens
 /// "data f32 [16, 8, 12], labels i32 [8, 12]".
 std::string tensors_text(const SplitPart& part) {
   std::vector<std::string> texts;
-  for (const StoredTensor& tensor : part.tensors)
-    texts.push_back(
-        fmt::format("{} {} {}", tensor.spec.name, name_of(tensor.spec.dtype), tensor.spec.shape.text()));
+  for (const StoredTensor& tensor : part.tensors) texts.push_back(tensor.spec.text());
   return texts.empty() ? "none" : fmt::format("{}", fmt::join(texts, ", "));
 }
 

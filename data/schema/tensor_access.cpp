@@ -7,6 +7,7 @@
 #include <string_view>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "core/excerpt.h"
@@ -19,15 +20,6 @@
 
 namespace lockstep::data {
 namespace {
-
-std::string tensor_list(const Dataset& dataset) {
-  std::string list;
-  for (const auto& tensor : dataset.sample()) {
-    list += fmt::format("{}{} {} {}", list.empty() ? "" : ", ", tensor.name, name_of(tensor.dtype),
-                        tensor.shape.text());
-  }
-  return list;
-}
 
 std::vector<double> per_channel(const Dataset& dataset, const Options& settings, const char* key,
                                 std::int64_t channels, double fallback) {
@@ -105,8 +97,9 @@ int choose_tensor(const Dataset& dataset, const std::string& given, const std::s
   for (const auto& tensor : dataset.sample()) names.push_back(tensor.name);
   const int index = find_named(names, given, candidates);
   if (index >= 0 || given.empty()) return index;
+  std::ranges::transform(dataset.sample(), names.begin(), &TensorSpec::text);
   throw Error(Fault::config, fmt::format("{}: the dataset has no tensor '{}'", where, given),
-              "choose one of: " + tensor_list(dataset));
+              fmt::format("choose one of: {}", fmt::join(names, ", ")));
 }
 
 Normalisation normalisation_of(const Dataset& dataset, const Options& settings, const std::string& name,

@@ -4,8 +4,8 @@
 #include <iterator>
 
 #include <spdlog/fmt/fmt.h>
-#include <spdlog/fmt/ranges.h>
 
+#include "data/image/image_tree.h"
 #include "data/schema/cf/grid_alignment.h"
 #include "data/schema/converted_rows.h"
 #include "data/schema/open_samples.h"
@@ -13,11 +13,6 @@
 #include "data/tensor_names.h"
 
 namespace lockstep::data {
-namespace {
-
-constexpr std::size_t kNamedBeside = 5;  ///< datasets that nobody uses and the log names
-
-}  // namespace
 
 void join_halves(std::vector<SplitPart>& parts, const TensorPair& named, std::vector<std::string>& notes) {
   const auto holds_only = [](SplitPart& part, const std::string& own, const std::string& other) {
@@ -94,10 +89,8 @@ std::vector<std::string> notes_of(const std::vector<SplitPart>& parts) {
                                 stated_by(parts)));
   const auto& beside = parts.front().beside;
   if (beside.empty()) return notes;
-  const std::vector<std::string> named(
-      beside.begin(), beside.begin() + static_cast<std::ptrdiff_t>(std::min(kNamedBeside, beside.size())));
-  notes.push_back(fmt::format("ignoring {} other HDF5 dataset(s): {}{}", beside.size(),
-                              fmt::join(named, ", "), named.size() < beside.size() ? ", ..." : ""));
+  notes.push_back(
+      fmt::format("ignoring {} other HDF5 dataset(s): {}", beside.size(), abbreviated_list(beside)));
   const auto is_input_name = [](const std::string& name) {
     return is_sample_name(name) && !is_target_name(name);
   };
