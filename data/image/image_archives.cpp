@@ -125,7 +125,7 @@ class ArchiveLister {
     tree_.name = std::filesystem::path(root_).filename();
     tree_.path = root_;
     tree_.has_archives = true;
-    assemble(top_, tree_);
+    assemble();
     ArchiveIndex& index = archive_index();
     const std::unique_lock hold(index.mutex);
     std::erase_if(index.images, [&](const auto& image) { return image.first.starts_with(root_ + "/"); });
@@ -134,11 +134,6 @@ class ArchiveLister {
   }
 
  private:
-  struct Folder {
-    std::map<std::string, Folder> folders;
-    std::vector<std::string> images;
-  };
-
   static std::string flattened(std::string name) {
     std::ranges::replace(name, '/', ':');
     return name;
@@ -160,32 +155,31 @@ class ArchiveLister {
   /// Adds an image to the tree. A later member replaces an earlier one of the same name, as it would if the
   /// archive were extracted.
   void add_image(const std::vector<std::string>& parts, const ArchivedImage& image) {
-    Folder* folder = &top_;
     std::string path = root_;
-    for (const std::string& part : parts) {
-      if (&part != &parts.back()) folder = &folder->folders[part];
-      path += "/" + part;
-    }
-    if (images_.insert_or_assign(path, image).second) folder->images.push_back(parts.back());
+    for (const std::string& part : parts) path += "/" + part;
+    if (images_.insert_or_assign(path, image).second)
+      directories_[{parts.begin(), parts.end() - 1}].push_back(parts.back());
   }
 
-  static void assemble(Folder& folder, ImageTree& tree) {
-    tree.images = std::move(folder.images);
-    std::ranges::sort(tree.images);
-    for (auto& [name, below] : folder.folders) {
-      tree.folders.push_back({.name = name,
-                              .path = tree.path + "/" + name,
-                              .folders = {},
-                              .images = {},
-                              .numbered = tree.numbered});
-      assemble(below, tree.folders.back());
+  /// The directories come in sorted order, so one that exists already is the last of its parent.
+  void assemble() {
+    for (auto& [directory, names] : directories_) {
+      ImageTree* folder = &tree_;
+      for (const std::string& name : directory) {
+        if (folder->folders.empty() || folder->folders.back().name != name)
+          folder->folders.push_back(
+              {.name = name, .path = folder->path + "/" + name, .numbered = tree_.numbered});
+        folder = &folder->folders.back();
+      }
+      std::ranges::sort(names);
+      folder->images = std::move(names);
     }
   }
 
   std::string root_;
   SkippedFiles& left_out_;
   std::vector<std::string>* others_;
-  Folder top_;
+  std::map<std::vector<std::string>, std::vector<std::string>> directories_;  ///< their images, by path
   ImageTree tree_;
   std::unordered_map<std::string, ArchivedImage> images_;
 };

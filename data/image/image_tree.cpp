@@ -109,6 +109,12 @@ std::int64_t ImageTree::count() const {
   return images_below;
 }
 
+std::vector<std::string> ImageTree::paths() const {
+  std::vector<std::string> all;
+  each([&](const ImageTree& here, const std::string& image) { all.push_back(fs::path(here.path) / image); });
+  return all;
+}
+
 std::string kind_of_file(const fs::path& path) {
   const std::string name = path.filename().string();
   if (name.starts_with("._")) return "._* (macOS)";

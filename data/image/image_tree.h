@@ -21,6 +21,8 @@ struct ImageTree {
 
   /// Number of images, including subdirectories.
   [[nodiscard]] std::int64_t count() const;
+  /// Their paths, in the order of each().
+  [[nodiscard]] std::vector<std::string> paths() const;
   /// Calls visit(folder, name) for the images in this directory, then for those in subdirectories.
   template <class Visit>
   void each(const Visit& visit) const {

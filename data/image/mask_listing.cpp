@@ -19,14 +19,6 @@ namespace {
 /// Images whose names suggest the suffix of the masks.
 constexpr std::size_t kSuffixProbes = 64;
 
-std::vector<std::string> paths_below(const ImageTree& tree) {
-  std::vector<std::string> paths;
-  tree.each([&](const ImageTree& here, const std::string& name) {
-    paths.push_back((std::filesystem::path(here.path) / name).string());
-  });
-  return paths;
-}
-
 /// One of the two directories may be inside the other.
 void prune_folder(ImageTree& tree, const std::string& other) {
   std::error_code unknown;
@@ -54,7 +46,7 @@ bool has_unique_names(const std::vector<std::string>& paths) {
 class MaskIndex {
  public:
   MaskIndex(const ImageTree& images, const ImageTree& masks) : image_root_(images.path) {
-    const auto image_paths = paths_below(images), mask_paths = paths_below(masks);
+    const auto image_paths = images.paths(), mask_paths = masks.paths();
     by_name_ = has_unique_names(image_paths) && has_unique_names(mask_paths);
     for (const std::string& path : mask_paths) {
       const auto [known, fresh] = masks_.try_emplace(key_of(path, masks.path), path);
@@ -132,7 +124,7 @@ ImageListing list_masked_images(const MaskFolders& folders) {
   for (const SplitFolder& folder : found.splits) {
     ListedSplit split{folder.split, {}};
     std::vector<std::string> own;
-    for (const std::string& path : paths_below(*folder.folder)) {
+    for (const std::string& path : folder.folder->paths()) {
       const std::string mask = index.mask_of(path);
       mask.empty() ? own.push_back(path) : split.images.push_back({path, 0, mask});
     }

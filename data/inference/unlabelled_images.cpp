@@ -38,13 +38,9 @@ class Pictures final : public UnlabelledSamples {
         fit_(image_fit_named(known.fact("fit"))) {
     SkippedFiles left_out;
     for (const std::string& path : paths) {
-      if (!std::filesystem::is_directory(path)) {
-        files_.push_back(path);
-        continue;
-      }
-      read_image_tree(path, left_out).each([&](const ImageTree& folder, const std::string& name) {
-        files_.push_back((std::filesystem::path(folder.path) / name).string());
-      });
+      const auto own =
+          std::filesystem::is_directory(path) ? read_image_tree(path, left_out).paths() : std::vector{path};
+      files_.insert(files_.end(), own.begin(), own.end());
     }
     for (const auto& [kind, count] : left_out)
       notes_.push_back(fmt::format("skipped {} file(s) that are not images: {}", count, kind));
