@@ -306,6 +306,35 @@ def test_a_boolean_column_of_pytables_is_a_label(lockstep):
         assert list(file["train/label"]) == [0, 1] * 3
 
 
+def test_a_directory_of_masks_does_not_become_a_class(lockstep):
+    for number in range(3):
+        save_image(f"set/image/{number}.png", 100 + number)
+        save_image(f"set/mask/{number}.png", number)
+    output = lockstep("data", "import", "images", "--input=set", "--output=o.h5", status=3)
+    assert "do not look like classes: image, mask" in output and "--masks" in output
+
+
+def test_skipping_unmasked_images_is_advised_only_if_some_image_remains(lockstep):
+    for path in "images/a.png", "images/b.png", "masks/c.png":
+        save_image(path)
+    command = "data", "import", "images", "--input=images", "--masks=masks", "--output=o.h5"
+    assert "--skip-unmasked" not in lockstep(*command, status=3)
+    save_image("masks/a.png")
+    assert "--skip-unmasked" in lockstep(*command, status=3)
+
+
+def test_samples_of_different_shapes_are_referred_to_a_model_file(lockstep):
+    write(**{"a/x": np.ones(3), "a/y": 0.5, "b/x": np.ones(4), "b/y": 1.5})
+    output = select(lockstep, "input=/*/x, target=/*/y", "--sample-axes=0", status=3)
+    assert "'Other layouts'" in output and "--sample-axes 1" not in output
+
+
+def test_the_hint_for_a_numpy_file_names_its_own_importer(lockstep):
+    np.savez("a.npz", spectra=np.ones((4, 3)), kinds=np.arange(4))
+    output = lockstep("data", "info", "a.npz")
+    assert "`lockstep data import numpy` selects" in output and "import hdf5" not in output
+
+
 def test_predict_gathers_the_columns_of_the_import_and_rejects_others(lockstep):
     rng = np.random.default_rng(0)
     t, p = rng.normal(285, 8, 32), rng.normal(1e5, 900, 32)
