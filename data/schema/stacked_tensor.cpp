@@ -20,31 +20,29 @@ Shape stacked_planes(const TensorSpec& spec) {
               "stack only fields of shape [height, width] or [channels, height, width] as channels");
 }
 
-class StackedReader final : public RowReader {
- public:
-  StackedReader(std::vector<StoredTensor> parts, std::int64_t samples_per_row)
-      : parts_(std::move(parts)), samples_per_row_(samples_per_row) {
-    for (const auto& part : parts_) sample_bytes_ += part.spec.bytes();
+/// A tensor whose samples, described by `spec`, are those of the parts one after the other.
+StoredTensor side_by_side(std::vector<StoredTensor> parts, const TensorSpec& spec) {
+  StoredTensor whole{
+      .spec = spec, .rows = parts.front().rows, .samples_per_row = parts.front().samples_per_row};
+  for (const StoredTensor& part : parts) {
+    whole.spec.missing = whole.spec.missing || part.spec.missing;
+    whole.notes.insert(whole.notes.end(), part.notes.begin(), part.notes.end());
   }
-
-  void read(std::int64_t first, std::int64_t count, std::byte* into) const override {
-    const auto samples = static_cast<std::size_t>(count * samples_per_row_);
+  whole.reader = rows_from([all = std::move(parts), stride = spec.bytes()](
+                               std::int64_t first, std::int64_t count, std::byte* into) {
+    const auto samples = static_cast<std::size_t>(count * all.front().samples_per_row);
     std::vector<std::byte> rows;
-    for (const auto& part : parts_) {
+    for (const StoredTensor& part : all) {
       const std::size_t bytes = part.spec.bytes();
       rows.resize(samples * bytes);
       part.reader->read(first, count, rows.data());
       for (std::size_t i = 0; i < samples; ++i)
-        std::memcpy(into + i * sample_bytes_, rows.data() + i * bytes, bytes);
+        std::memcpy(into + i * stride, rows.data() + i * bytes, bytes);
       into += bytes;
     }
-  }
-
- private:
-  std::vector<StoredTensor> parts_;
-  std::int64_t samples_per_row_;
-  std::size_t sample_bytes_ = 0;
-};
+  });
+  return whole;
+}
 
 void check_alike(const StoredTensor& first, const StoredTensor& part, const std::string& dataset) {
   const Shape a = stacked_planes(first.spec), b = stacked_planes(part.spec);
@@ -61,26 +59,19 @@ void check_alike(const StoredTensor& first, const StoredTensor& part, const std:
 
 /// Joins numbers and vectors into one vector. It is never 8-bit, because that would be read as an image.
 StoredTensor stack_columns(std::vector<StoredTensor> parts) {
-  StoredTensor whole;
-  whole.rows = parts.front().rows;
-  whole.samples_per_row = parts.front().samples_per_row;
-  whole.spec = {parts.front().spec.name, Dtype::f32, Shape{}};
-  std::int64_t columns = 0;
+  const StoredTensor& first = parts.front();
+  TensorSpec whole{first.spec.name, Dtype::f32, Shape{0}};
   for (const StoredTensor& part : parts) {
-    if (part.rows != whole.rows || part.samples_per_row != whole.samples_per_row)
-      throw Error(Fault::data,
-                  fmt::format("{} has {} rows, but {} has {}", part.where, part.rows, parts.front().where,
-                              whole.rows),
-                  "stack only HDF5 datasets with the same number of rows");
-    columns += part.spec.shape.count();
-    whole.spec.dtype = common_dtype(whole.spec.dtype, part.spec.dtype);
-    whole.spec.missing = whole.spec.missing || part.spec.missing;
-    whole.notes.insert(whole.notes.end(), part.notes.begin(), part.notes.end());
+    if (part.rows != first.rows || part.samples_per_row != first.samples_per_row)
+      throw Error(
+          Fault::data,
+          fmt::format("{} has {} rows, but {} has {}", part.where, part.rows, first.where, first.rows),
+          "stack only HDF5 datasets with the same number of rows");
+    whole.shape = Shape{whole.shape[0] + part.spec.shape.count()};
+    whole.dtype = common_dtype(whole.dtype, part.spec.dtype);
   }
-  for (StoredTensor& part : parts) convert_rows(part, whole.spec.dtype);
-  whole.spec.shape = Shape{columns};
-  whole.reader = std::make_unique<StackedReader>(std::move(parts), whole.samples_per_row);
-  return whole;
+  for (StoredTensor& part : parts) convert_rows(part, whole.dtype);
+  return side_by_side(std::move(parts), whole);
 }
 
 }  // namespace
@@ -89,24 +80,18 @@ StoredTensor stack_tensors(std::vector<StoredTensor> parts) {
   if (parts.size() == 1) return std::move(parts.front());
   if (std::ranges::all_of(parts, [](const StoredTensor& each) { return each.spec.shape.rank() <= 1; }))
     return stack_columns(std::move(parts));
-  StoredTensor whole;
-  whole.rows = parts.front().rows;
-  whole.samples_per_row = parts.front().samples_per_row;
-  whole.spec = parts.front().spec;
+  TensorSpec whole = parts.front().spec;
   std::int64_t channels = 0;
   for (std::size_t i = 0; i < parts.size(); ++i) {
     const TensorSpec& spec = parts[i].spec;
     check_alike(parts.front(), parts[i], std::to_string(i));
     channels += stacked_planes(spec)[0];
-    whole.spec.missing = whole.spec.missing || spec.missing;
-    if (i > 0 && spec.units != parts.front().spec.units) whole.spec.units += ", " + spec.units;
-    if (i > 0) whole.spec.standard_name += " " + spec.standard_name;
-    whole.notes.insert(whole.notes.end(), parts[i].notes.begin(), parts[i].notes.end());
+    if (i > 0 && spec.units != parts.front().spec.units) whole.units += ", " + spec.units;
+    if (i > 0) whole.standard_name += " " + spec.standard_name;
   }
-  const Shape plane = stacked_planes(whole.spec);
-  whole.spec.shape = Shape{channels, plane[1], plane[2]};
-  whole.reader = std::make_unique<StackedReader>(std::move(parts), whole.samples_per_row);
-  return whole;
+  const Shape plane = stacked_planes(whole);
+  whole.shape = Shape{channels, plane[1], plane[2]};
+  return side_by_side(std::move(parts), whole);
 }
 
 }  // namespace lockstep::data
