@@ -8,13 +8,13 @@
 #include <filesystem>
 #include <limits>
 #include <optional>
-#include <sstream>
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
+#include "core/vector/cpu/dtypes.h"
 #include "data/elements.h"
 #include "data/hdf5/origins.h"
 #include "data/image/image_depth.h"
@@ -24,6 +24,7 @@
 #include "data/io/numpy_array.h"
 #include "data/io/partial_file.h"
 #include "data/loader/assemble.h"
+#include "data/name_words.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
@@ -56,56 +57,29 @@ Shape coarse_shape(const Shape& field, std::int64_t factor) {
   return Shape(extents);
 }
 
-template <class T>
-bool keep_as(double value, std::byte* into) {
-  if constexpr (std::is_integral_v<T>) {
-    const bool fits = std::nearbyint(value) == value &&
-                      value >= static_cast<double>(std::numeric_limits<T>::min()) &&
-                      value <= static_cast<double>(std::numeric_limits<T>::max());
-    if (!fits) return false;
-  }
-  *reinterpret_cast<T*>(into) = static_cast<T>(value);
-  return true;
-}
-
 /// Writes a number in another type; false when the type has no such number.
 bool keep(double value, Dtype dtype, std::byte* into) {
-  switch (dtype) {
-    case Dtype::f64:
-      return keep_as<double>(value, into);
-    case Dtype::f32:
-      return keep_as<float>(value, into);
-    case Dtype::f16:
-      return keep_as<F16>(value, into);
-    case Dtype::bf16:
-      return keep_as<Bf16>(value, into);
-    case Dtype::i64:
-      return keep_as<std::int64_t>(value, into);
-    case Dtype::i32:
-      return keep_as<std::int32_t>(value, into);
-    case Dtype::u16:
-      return keep_as<std::uint16_t>(value, into);
-    case Dtype::u8:
-      return keep_as<std::uint8_t>(value, into);
-  }
-  return false;
+  bool fits = true;
+  vector::with_dtype(dtype, [&]<class T>(T*) {
+    if constexpr (std::is_integral_v<T>)
+      fits = std::nearbyint(value) == value && value >= static_cast<double>(std::numeric_limits<T>::min()) &&
+             value <= static_cast<double>(std::numeric_limits<T>::max());
+    if (fits) *reinterpret_cast<T*>(into) = static_cast<T>(value);
+  });
+  return fits;
 }
 
 /// Returns the largest value of the first samples.
 double largest_value(const StoredTensor& tensor) {
   const auto rows = std::min<std::int64_t>(tensor.rows, tensor.spec.bytes() > (1 << 20) ? 1 : 16);
-  std::vector<std::byte> stored(static_cast<std::size_t>(rows) * tensor.spec.bytes());
-  if (rows > 0) tensor.reader->read(0, rows, stored.data());
   double largest = 0;
-  for (std::size_t i = 0; i < stored.size() / size_of(tensor.spec.dtype); ++i)
-    largest = std::max(largest, element_as<double>(stored.data(), tensor.spec.dtype, i));
+  for (const double value : read_numbers(tensor, 0, rows)) largest = std::max(largest, value);
   return largest;
 }
 
 /// The line of the fact "sources" that the model's input was imported with; empty if there is none.
 std::string input_mapping(const SampleSchema& known) {
-  std::istringstream lines(known.fact("sources"));
-  for (std::string line; std::getline(lines, line);)
+  for (const std::string& line : list_items(known.fact("sources")))
     if (line.starts_with(known.input().name + "=")) return line;
   return {};
 }
@@ -116,8 +90,7 @@ bool is_like_source(const std::string& path, const std::string& mapping) {
   const Hdf5File file = Hdf5File::open(path);
   if (file.attribute("/", "format") == "lockstep data set 1") return false;
   if (!holds_samples(file, "/") && mapping.find_first_of("*+") != std::string::npos) return true;
-  std::istringstream sources(mapping.substr(mapping.find('=') + 1));
-  for (std::string source; std::getline(sources, source, '+');)
+  for (const std::string& source : list_items(mapping.substr(mapping.find('=') + 1), '+'))
     if (file.has_dataset(source) || file.has_dataset(source.substr(0, source.rfind('/')) + "/")) return true;
   return false;
 }
@@ -228,8 +201,7 @@ class Arrays final : public UnlabelledSamples {
 
   /// The tensor of a file that has the name that was trained on, or a usual one, or no other beside it.
   [[nodiscard]] std::size_t choose(const std::vector<StoredTensor>& tensors, const std::string& path) const {
-    std::vector<std::string> names;
-    for (const StoredTensor& each : tensors) names.push_back(each.spec.name);
+    const std::vector<std::string> names = names_of_tensors(tensors);
     int found = find_named(names, asked_.name, {});
     if (found < 0) found = find_named(names, "", input_names());
     if (found < 0 && names.size() == 1) found = 0;

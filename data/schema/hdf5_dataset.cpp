@@ -11,6 +11,7 @@
 #include "core/excerpt.h"
 #include "data/elements.h"
 #include "data/image/image_tree.h"
+#include "data/numbers.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/files/file_survey.h"
 #include "data/schema/hdf5_samples.h"
@@ -43,9 +44,7 @@ bool same_tensors(const std::vector<TensorSpec>& a, const std::vector<StoredTens
 /// "data f32 [16, 8, 12], labels i32 [8, 12]".
 std::string tensors_text(const SplitPart& part) {
   std::vector<std::string> texts;
-  for (const StoredTensor& tensor : part.tensors)
-    texts.push_back(
-        fmt::format("{} {} {}", tensor.spec.name, name_of(tensor.spec.dtype), tensor.spec.shape.text()));
+  for (const StoredTensor& tensor : part.tensors) texts.push_back(tensor.spec.text());
   return texts.empty() ? "none" : fmt::format("{}", fmt::join(texts, ", "));
 }
 
@@ -273,13 +272,6 @@ void Hdf5Samples::read_tensor(std::size_t tensor, std::span<const std::int64_t> 
                                               static_cast<std::int64_t>(run), into + at * bytes);
     at += run;
   }
-}
-
-std::unique_ptr<Dataset> open_hdf5(const std::vector<std::string>& files, const std::string& split,
-                                   std::size_t cache_bytes, const std::string& split_key) {
-  auto cache = std::make_unique<BlockCache>(cache_bytes);
-  auto parts = open_parts(files, split, split_key, {}, *cache);
-  return std::make_unique<Hdf5Samples>(split, std::move(cache), std::move(parts));
 }
 
 }  // namespace lockstep::data
