@@ -25,7 +25,8 @@ from .._base.relaxed.rule import Rule, resolve
 from .._base.user_code import is_script_thread
 from . import exits, patches, script
 from .check.probe import Probe
-from .distributed import backend, compression, ddp, fsdp, gpu_setup, rendezvous
+from .distributed import backend, ddp, fsdp, gpu_setup, rendezvous
+from .distributed.context import Context
 from .distributed.groups import Groups
 from .distributed.own_codec import OwnState
 from .frozen import use as frozen
@@ -94,7 +95,8 @@ class Launcher:
         self.mistakes = Mistakes(groups, directory, models, samples, self.hangs.home)
         self.nonfinite = Watch(options, groups, directory, samples, self.steps, observers)
         timed = self.progress, self.hangs.gpu, self.nonfinite.observations, self.mistakes
-        self.communication = compression.prepare(options, groups, directory)
+        self.communication = Context(options, groups, directory)
+        self.communication.load_choices()
         self.monitor = Monitor(self.communication, models, self.restart, *timed)
         try:
             self.log = StepLog(directory.path, groups.world, options, self.progress)
@@ -184,7 +186,7 @@ class Launcher:
     def install_communication(self, rule: Rule | None) -> None:
         """Collective. Arranges for the script's models to get the rule or the compressor."""
         attach: Callable[[DistributedDataParallel], object] | None = None
-        compresses = rule is None and compression.active_context() is not None
+        compresses = rule is None and self.communication.compresses
         if rule is not None:
             self.relaxation = Relaxation(rule, self.communication)
             self.relaxation.install()

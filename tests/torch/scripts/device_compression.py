@@ -10,7 +10,7 @@ from unittest import mock
 import torch
 import torch.distributed as dist
 
-from lockstep._run.distributed import compression, device_codecs, device_exchange
+from lockstep._run.distributed import compression, device_codecs, device_exchange, fsdp
 
 SHAPES = {
     "a": (67, 131),
@@ -23,7 +23,7 @@ SHAPES = {
 STEPS, INFINITE_STEP, ZERO_STEP = 9, 3, 5
 dist.init_process_group("gloo")
 rank, ranks = dist.get_rank(), dist.get_world_size()
-job = compression._context
+job = fsdp._context
 OLD_GLOO = torch.__version__ < "2.3"  # it may lack this collective, and bfloat16
 if OLD_GLOO:
     dist.all_gather_into_tensor = lambda whole, part, **options: dist.all_gather(

@@ -1,5 +1,5 @@
 """Applies Lockstep's compressors to the gradients of DDP (ddp.py) and HSDP (fsdp.py), and to the
-deltas of a synchronisation rule (relaxed.py).
+deltas of a synchronisation rule (../relaxed/links.py).
 
 A backend cannot do this, because it sees neither shapes nor which tensors are gradients. The
 residuals are not part of the script's checkpoints, so a restart drops them. GPU gradients use
@@ -12,23 +12,17 @@ import contextlib
 import itertools
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Any
 
 import torch
 import torch.distributed as dist
 
-from ..._base.auto_compression import Choice
 from ..._base.buckets import Bucket
 from ..._base.exchange import Exchange
-from ..._base.group import Group
 from ..._base.settings import for_library
-from ..options import Options
-from ..run_directory import RunDirectory
 from . import device_exchange
+from .context import Context
 from .device_codecs import Ranks
-from .groups import Groups
-from .stored_choices import StoredChoices
 
 RATE = 1.0  # residuals are not weighted by the learning rate, as in PyTorch's own PowerSGD hook
 # Small buckets let encoding overlap with sending, as under `lockstep train`.
@@ -38,92 +32,9 @@ SHARD_BUCKET_VALUES = 1 << 24  # bounds the temporary tensors of HSDP on a GPU
 # would.
 PATIENT = {"run.deadline_s": 1800}
 MEASURED_STEPS = 3
-EXPECTED_BY_STEP = 3  # a model to compress exists by then
 NO_SAVING = 0.9  # a compressor that sends this share of the bytes gets a warning
 COMPRESSIBLE = (torch.float32, torch.bfloat16, torch.float16)
-NOISY = ("int4", "powersgd", "ef_sign", "sign_vote")  # these do not keep the zeros of a gradient
-FOR_FSDP1 = "For FSDP1, switch to FSDP2, under Accelerate with `fsdp_version: 2`"
 Predicate = Callable[[Bucket], bool]
-
-
-@dataclass
-class Context:
-    """What all models of a job share whose communication Lockstep changes."""
-
-    options: Options
-    groups: Groups
-    directory: RunDirectory
-    stored: StoredChoices
-    averages: list[Average] = field(default_factory=list)
-    reduce_scatters: list[object] = field(default_factory=list)  # those that fsdp.py compresses
-    reasons: set[str] = field(default_factory=set)  # those that warn_not_applied() has printed
-    notes: set[str] = field(default_factory=set)  # those that note_once() has printed
-    shards: bool = False  # fsdp.within_nodes has seen a call of fully_shard()
-    choices: list[Choice] = field(default_factory=list)
-
-    def choice(self, group: Group, exact_steps: int) -> Choice:
-        """Returns the compressor of a new exchange. A resumed run keeps what `auto` has selected,
-        if rank 0 is a member, and the members and the number of nodes are the same."""
-        earlier = sum(each.group.parent_ranks == group.parent_ranks for each in self.choices)
-        key = f"exchange {earlier} of ranks {group.parent_ranks} on {len(set(self.nodes()))} nodes"
-
-        def announce(reason: str) -> None:
-            self.note_once(reason)
-            self.note_noise(choice.name)
-            self.stored.add(key, choice.name)
-
-        name = self.stored.names.get(key, self.options.compression.name)
-        if key in self.stored.names:
-            self.note_once(f"compress.name=auto keeps {name}, which an earlier launch has selected")
-        choice = Choice(name, group, exact_steps, announce)
-        self.choices.append(choice)
-        return choice
-
-    def note_noise(self, name: str) -> None:
-        if name in NOISY:
-            self.note_once(
-                f"{name} can add noise to gradients that are zero. If the script masks them, as "
-                "for pruning, also mask the weights in each step, or use int8"
-            )
-
-    def nodes(self) -> list[str]:
-        """Returns the node of each rank, which is a simulated one under debug.link."""
-        if not self.options.simulated_link:
-            return self.groups.hosts
-        return [str(rank // self.options.ranks_per_link) for rank in self.groups.everyone]
-
-    def note_once(self, text: str) -> None:
-        if text not in self.notes:
-            self.notes.add(text)
-            self.directory.note(text)
-
-    def warn_once(self, text: str) -> None:
-        self.note_once(f"warning: {text}")
-
-    def warn_not_applied(self, reason: str) -> None:
-        self.reasons.add(reason)
-        self.warn_once(f"{self.options.compression.label} is not applied{reason}")
-
-    def warn_if_unused(self) -> None:
-        """Warns if no model has taken the compressor, or fsdp.within_nodes, and notes noise."""
-        # Lockstep's DistributedOptimizer compresses too.
-        is_used = self.averages or self.reduce_scatters or self.groups.own_loop
-        if self is _context and not (is_used or self.reasons):
-            self.warn_not_applied(
-                ": the script uses neither DistributedDataParallel nor FSDP2 on several ranks. "
-                f"{FOR_FSDP1}. If the script all-reduces its gradients itself, leave that to "
-                "DistributedDataParallel or lockstep.DistributedOptimizer"
-            )
-        if is_used:
-            self.note_noise(self.options.compression.name)
-        if self.options.shards_within_nodes and not self.shards:
-            self.warn_once(
-                "fsdp.within_nodes is not applied, because the script does not call "
-                f"torch.distributed.fsdp.fully_shard(). {FOR_FSDP1}"
-            )
-
-
-_context: Context | None = None  # set if the job compresses
 
 
 def _filled(bucket: Bucket, gradients: Mapping[str, torch.Tensor]) -> torch.Tensor:
@@ -323,42 +234,6 @@ class Average:
                 "matrices that are much larger than its rank"
             )
         self.context.directory.note(text)
-
-
-def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Context:
-    """Returns the job's context. It is the active one if the job compresses."""
-    global _context
-    context = Context(options, groups, directory, StoredChoices(directory))
-    if options.compression.label and len(groups.everyone) > 1:
-        _context = context
-    if options.compression.name == "auto":
-        context.stored.load(groups.world)
-    return context
-
-
-def active_context() -> Context | None:
-    return _context
-
-
-def is_applied() -> bool:
-    return _context is not None and bool(_context.averages or _context.reduce_scatters)
-
-
-def has_read(key: str) -> bool:
-    """Returns whether code that bypasses the library has used this setting."""
-    if _context is None or key in _context.options.compression.unread:
-        return False
-    exchanges = (each.exchange for each in _context.averages)
-    if any(isinstance(each, device_exchange.DeviceExchange) for each in exchanges):
-        return True
-    if key in ("compress.name", "compress.exact_steps"):  # the library gets their results
-        return is_applied()
-    return key.endswith((".rotate", ".rounding")) and bool(_context.reduce_scatters)
-
-
-def has_warned_about(key: str) -> bool:
-    """Returns whether a warning that compression is not applied already covers this setting."""
-    return _context is not None and bool(_context.reasons) and key.startswith("compress.")
 
 
 def in_buckets(shards: Mapping[str, torch.Tensor]) -> list[dict[str, torch.Tensor]]:

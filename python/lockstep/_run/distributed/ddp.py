@@ -15,7 +15,8 @@ from torch.nn.parallel import DistributedDataParallel
 
 from ..._base import torch_private
 from .. import patches
-from .compression import COMPRESSIBLE, CPU_BUCKET_MIB, Average, Context
+from .compression import COMPRESSIBLE, CPU_BUCKET_MIB, Average
+from .context import Context
 from .groups import Groups
 
 DEFAULT_BUCKET = None, 25  # Accelerate passes the default of DDP, in MiB

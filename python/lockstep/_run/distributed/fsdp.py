@@ -17,9 +17,12 @@ import torch.distributed as dist
 from ..._base import torch_private
 from ..._base import torch_private_fsdp as private
 from .. import patches
-from . import compression, sharding
-from .compression import COMPRESSIBLE, Average, Context, in_buckets
+from . import sharding
+from .compression import COMPRESSIBLE, PATIENT, Average, in_buckets
+from .context import Context
 from .device_codecs import Encoding, Ranks, reduce_scatter
+
+_context: Context | None = None  # for compress_replicas(); set if the job compresses
 
 
 class Replicas:
@@ -93,7 +96,7 @@ class ReduceScatter:
         self.ranks = Ranks.of(group, [nodes[each] for each in self.members])
         connection = context.groups.world  # only `auto` communicates
         if context.options.compression.name == "auto":
-            connection = context.groups.connect(self.members, compression.PATIENT)
+            connection = context.groups.connect(self.members, PATIENT)
         self.choice = context.choice(connection, context.options.compression.exact_steps)
         self.step = context.directory.step  # of the last call
         self.encodings: dict[str, Encoding] = {}
@@ -218,21 +221,22 @@ def compress_replicas(model: torch.nn.Module) -> None:
     `lockstep run` does this by itself at the model's first forward pass, so the call is optional.
     It does nothing without a compressor, and only warns with a PyTorch before 2.9.
     """
-    if (context := compression.active_context()) is not None:
-        _compress(context, model)
+    if _context is not None:
+        _compress(_context, model)
 
 
 def install(context: Context) -> None:
     """Patches FSDP2 when the script imports it, if the job compresses or shards within nodes."""
+    global _context
+    _context = context if context.compresses else None
     within_nodes = sharding.WithinNodes(context) if context.options.shards_within_nodes else None
-    compresses = compression.active_context() is not None
 
     def initialise_and_prepare(initialise: Callable[[Any], None], state: Any) -> None:
         root = private.uninitialised_fsdp_root(state)
         initialise(state)
         if root is not None and within_nodes is not None:
             within_nodes.before_first_pass(root)
-        if root is not None and compresses:
+        if root is not None and context.compresses:
             _compress(context, root)
 
     def patch() -> None:
@@ -241,5 +245,5 @@ def install(context: Context) -> None:
             if within_nodes is not None:
                 patches.wrap(f"{patches.FSDP}.fully_shard", within_nodes.shard)
 
-    if compresses or within_nodes is not None:
+    if context.compresses or within_nodes is not None:
         patches.after_import(patches.FSDP, patch)

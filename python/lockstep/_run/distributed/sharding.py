@@ -18,7 +18,7 @@ from torch import nn
 from ..._base.drift import checksums
 from ..._base.torch_private import group_timeout
 from ..._base.torch_private_fsdp import fsdp_parameters, is_fsdp_layer
-from .compression import Context
+from .context import Context
 from .groups import ranks_per_node
 
 SETTING = "fsdp.within_nodes"

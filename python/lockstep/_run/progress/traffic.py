@@ -8,7 +8,7 @@ from torch.optim import Optimizer
 
 from ..._base.library import library
 from ..distributed import backend
-from ..distributed.compression import Context
+from ..distributed.context import Context
 from ..observers import Observer
 from .step_log import backend_of, device_of
 

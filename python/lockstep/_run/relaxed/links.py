@@ -12,7 +12,8 @@ from torch import nn
 from ..._base import torch_private
 from ..._base.relaxed.links import Links, Tensors
 from ..._base.relaxed.rule import Rule
-from ..distributed.compression import Average, Context, in_buckets
+from ..distributed.compression import Average, in_buckets
+from ..distributed.context import Context
 
 
 class TorchLinks(Links):

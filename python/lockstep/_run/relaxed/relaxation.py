@@ -37,7 +37,7 @@ from ..._base.torch_private import uncompiled
 from ..._base.user_code import is_script_thread
 from .. import patches
 from ..distributed import ddp
-from ..distributed.compression import Context
+from ..distributed.context import Context
 from ..distributed.groups import NO_DEADLINE, precede_collective
 from ..frameworks import is_creating_state
 from ..progress.steps import is_capturing

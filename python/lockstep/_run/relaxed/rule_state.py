@@ -21,7 +21,7 @@ from ..._base.relaxed.registry import rules
 from ..._base.relaxed.rule import Rule
 from ..._base.run_files import OUTER_STATE_FILE
 from ..._base.user_code import is_script_thread
-from ..distributed.compression import Context
+from ..distributed.context import Context
 from ..observers import Observer
 
 FORMAT = 1

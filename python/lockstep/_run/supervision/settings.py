@@ -6,20 +6,22 @@ that Python reads itself.
 
 from __future__ import annotations
 
-
 from torch.optim import Optimizer
 
 from ..._base.library import ask_private
 from ..._base.relaxed.registry import rules
 from ..._base.settings import for_library, setting_list
-from ..distributed import compression, nccl_algorithm
+from ..distributed import nccl_algorithm
+from ..distributed.context import Context
 from ..observers import Observer
+
+EXPECTED_BY_STEP = 3  # a model to compress exists by then
 
 
 class Settings(Observer):
     """Notes the unused settings once the script's first steps have set up all communication."""
 
-    def __init__(self, context: compression.Context) -> None:
+    def __init__(self, context: Context) -> None:
         self.context = context
         self.directory = context.directory
         options, ranks = context.options, len(context.groups.everyone)
@@ -48,7 +50,7 @@ class Settings(Observer):
             )
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
-        if self.is_reported or step < compression.EXPECTED_BY_STEP:
+        if self.is_reported or step < EXPECTED_BY_STEP:
             return
         # A synchronisation rule reads the settings of its exchange at its first outer step.
         has_exchanged = all(each.outer.last_share for each in rules())
@@ -66,9 +68,9 @@ class Settings(Observer):
             self.context.note_once(note)
         notes = ask_private("unused_settings", setting_list(self.settings))
         is_read = {"allreduce.name": self.reaches_nccl, "debug.ranks_per_node": self.context.shards}
-        unused = [key for key in notes if not (is_read.get(key) or compression.has_read(key))]
+        unused = [key for key in notes if not (is_read.get(key) or self.context.has_read(key))]
         for key in unused:
-            if notes[key] and not compression.has_warned_about(key):
+            if notes[key] and not self.context.has_warned_about(key):
                 self.directory.note(notes[key])
         return unused
 
@@ -80,7 +82,7 @@ class Settings(Observer):
                     f"compress.name=auto was still trying {each.name} when the script ended"
                 )
         if not stopped:
-            self.context.stored.delete()
+            self.context.delete_choices()
         for average in self.context.averages:
             average.report()
         unused = self.report() + self.unused_by_rule

@@ -8,7 +8,7 @@ from typing import Any
 from ..._base.relaxed.local_steps import LocalSteps
 from ..._base.relaxed.registry import rules
 from ..distributed import sharding
-from ..distributed.compression import Context
+from ..distributed.context import Context
 from ..distributed.groups import ranks_per_node
 
 WORTHWHILE_SHARE = 0.1  # of the run time, as in trainer/bottleneck/rule.h

@@ -19,7 +19,8 @@ from ..._base import lines
 from ..._base.library import ask_private, call_private
 from ..._base.relaxed.registry import rules
 from ..._base.torch_private import ddp_comm_hooks
-from ..distributed import compression, ddp
+from ..distributed import ddp
+from ..distributed.context import Context
 from ..nonfinite.observations import Observations
 from ..observers import Observer
 from ..progress.progress import Progress
@@ -73,7 +74,7 @@ class Monitor(Observer):
 
     def __init__(
         self,
-        communication: compression.Context,
+        communication: Context,
         models: list[weakref.ref[DistributedDataParallel]],
         restart: Restart,
         progress: Progress,
@@ -142,7 +143,7 @@ class Monitor(Observer):
         """Describes the device, the parameters and the gradients, for the remedy of a verdict."""
         updated = [each for group in optimizer.param_groups for each in group["params"]]
         models = ddp.alive(self.models)
-        is_changed = compression.is_applied() or any(rules())
+        is_changed = self.communication.is_applied() or any(rules())
         plain = _plain_gradients(models)
         gradients = [] if is_changed else plain
         reductions = self.waits.reductions
