@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -34,7 +34,6 @@ PATIENT = {"run.deadline_s": 1800}
 MEASURED_STEPS = 3
 NO_SAVING = 0.9  # a compressor that sends this share of the bytes gets a warning
 COMPRESSIBLE = (torch.float32, torch.bfloat16, torch.float16)
-Predicate = Callable[[Bucket], bool]
 
 
 def _filled(bucket: Bucket, gradients: Mapping[str, torch.Tensor]) -> torch.Tensor:
@@ -77,21 +76,20 @@ class LibraryExchange:
 
     def send(self, gradients: Mapping[str, torch.Tensor], complete: bool) -> None:
         device = self.exchange.channel.device  # the CPU, unless the exchange runs on the GPU
-        if not complete:
-            if self.exchange.overlap and device.type != "cuda":
-                # On a GPU nothing starts early, because PyTorch may use NCCL until the backward
-                # pass ends.
-                self._start(
-                    gradients, lambda bucket: all(name in gradients for name in bucket.names)
-                )
-            return
-        with _exclusively(device):
-            self._start(gradients, lambda bucket: True)
-            self.exchange.finish(gradients, self.ranks, RATE)
-        self.sent = 0
+        if complete:
+            with _exclusively(device):
+                self._start(gradients, complete)
+                self.exchange.finish(gradients, self.ranks, RATE)
+            self.sent = 0
+        elif self.exchange.overlap and device.type != "cuda":
+            # On a GPU nothing starts early, because PyTorch may use NCCL until the backward pass
+            # ends.
+            self._start(gradients, complete)
 
-    def _start(self, gradients: Mapping[str, torch.Tensor], ready: Predicate) -> None:
-        for bucket in itertools.takewhile(ready, self.exchange.buckets[self.sent :]):
+    def _start(self, gradients: Mapping[str, torch.Tensor], complete: bool) -> None:
+        for bucket in self.exchange.buckets[self.sent :]:
+            if not (complete or all(name in gradients for name in bucket.names)):
+                return
             self.exchange.send(self.sent, _filled(bucket, gradients), RATE)
             self.sent += 1
 
