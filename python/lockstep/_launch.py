@@ -218,9 +218,9 @@ def main() -> None:
             confine(check_directory)
         if runs_script:
             early.end_import()
-            from lockstep._run.launcher import run_script
+            from lockstep._run.launcher import Launcher
 
-            sys.exit(run_script(early))
+            sys.exit(Launcher(early).run())
         if checks_script:
             from lockstep._run.check.verdict import check_script
 

@@ -57,12 +57,6 @@ T = TypeVar("T")
 INTERVAL_S = 0.25  # between two rounds of a supervising thread
 
 
-def run_script(early: Early) -> int:
-    """Runs the script under supervision, and returns the exit code. A failure ends the whole
-    job."""
-    return Launcher(early).run()
-
-
 class Launcher:
     """Connects the components of `lockstep run`, and decides how the job ends."""
 
@@ -124,7 +118,8 @@ class Launcher:
         ]
 
     def run(self) -> int:
-        """Collective. Runs the script with its supervising threads, and returns the exit code."""
+        """Collective. Runs the script with its supervising threads, and returns the exit code. A
+        failure ends the whole job."""
         self.guarded(self.install)
         # This thread starts first, because a stop must not wait for the copy of --stage.
         self.threads = [self.supervise(self.exchange_rounds)]
@@ -158,7 +153,7 @@ class Launcher:
             self.progress.install()
             self.monitor.install()
             self.mistakes.install()
-        self.stop.install()
+        self.stop.handlers.install()
         self.startup.install(self.groups.world, self.directory)
         is_frozen = frozen.install(
             self.restart.command, self.directory.path, self.directory.rank, self.directory.note
@@ -305,7 +300,7 @@ class Launcher:
         """Collective. Writes the results of the run, ends MPI, and returns the exit code."""
         # The cause depends on the script's signal handlers, which the next line removes.
         cause = self.stop.cause_of_end()
-        self.stop.ignore_signals()
+        self.stop.handlers.ignore()
         causes = self.groups.world.allgather_object(self.usage.cause(cause))
         reason = MEMORY_STOP if MEMORY_STOP in causes else next(filter(None, causes), "")
         if self.drift.samples:

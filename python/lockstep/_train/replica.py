@@ -43,15 +43,11 @@ from .state.weights import other_constants
 BATCH_NORMS = nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d
 
 
-def holds_tensor(parameter: nn.Parameter, attribute: str) -> bool:
-    return any(True for _ in tensors_in(vars(parameter).get(attribute)))
-
-
 def added_tensor_attributes(before: dict[nn.Parameter, set[str]]) -> list[str]:
     """Returns the names of the attributes with tensors that the parameters have gained. `before`
     has the names that each parameter had earlier."""
     added = {key for each, known in before.items() for key in vars(each).keys() - known}
-    return sorted(key for key in added if any(holds_tensor(each, key) for each in before))
+    return sorted(key for key in added if any(tensors_in(vars(each).get(key)) for each in before))
 
 
 def trim_heap() -> None:

@@ -77,9 +77,6 @@ class Stop:
         self.is_staged = is_staged
         self.some_blocked = False  # a rank has been in one call for seconds
 
-    def install(self) -> None:
-        self.handlers.install()
-
     def _signal(self) -> int:
         """Returns the stop signal that this rank has received, or 0."""
         return max(self.handlers.received(), default=0) or self.file.requested
@@ -220,9 +217,6 @@ class Stop:
             (each.name for each, count in zip(SIGNALS, counts) if count), ""
         )
         return bool(self.reason)
-
-    def ignore_signals(self) -> None:
-        self.handlers.ignore()
 
     def cause_of_end(self) -> str:
         """Returns why the script may have ended early, or "".
