@@ -127,10 +127,8 @@ class Probe(Observer):
 
         `counts` gets the positional arguments after the call, and returns whether that call counts.
         """
-        original = getattr(owner, name)
 
-        @functools.wraps(original)
-        def restore(*arguments: Any, **options: Any) -> Any:
+        def restore(original: Any, /, *arguments: Any, **options: Any) -> Any:
             result = original(*arguments, **options)
             is_starting = not self.in_forward and not self.began and os.getpid() == self.process
             if is_starting and counts(*arguments):
@@ -138,7 +136,7 @@ class Probe(Observer):
                 self._event(restored=sorted(self.restored))
             return result
 
-        setattr(owner, name, restore)
+        setattr(owner, name, wrapped(getattr(owner, name), restore))
 
     def _load(self, load: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         """Calls torch.load(), and journals whether a failed call has passed weights_only=True.

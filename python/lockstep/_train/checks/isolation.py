@@ -19,7 +19,7 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from ..._base.patching import replaced
+from ..._base.patching import replaced, wrapped
 from ..._base.torch_private import VF, is_dynamo_imported, set_cudnn_benchmark
 
 DROPOUT = ("dropout", "feature_dropout", "alpha_dropout", "feature_alpha_dropout")
@@ -93,8 +93,7 @@ class Isolation:
         for name in NOISE:
             yield torch, name, functools.partial(self._draw, getattr(torch, name))
         for name in NOISE_IN_PLACE:
-            method = functools.partialmethod(fill, self._draw, getattr(torch.Tensor, name))
-            yield torch.Tensor, name, method
+            yield torch.Tensor, name, wrapped(getattr(torch.Tensor, name), self._draw)
         if torch.distributed.is_available():
             is_initialized = functools.partial(self._asked, torch.distributed.is_initialized)
             yield torch.distributed, "is_initialized", is_initialized
@@ -164,13 +163,6 @@ class Isolation:
             self.random = self.random or recorded is drawn
         drawn.detach().copy_(recorded)
         return drawn
-
-
-def fill(
-    tensor: torch.Tensor, draw: Callable[..., Any], original: Any, *arguments: Any, **options: Any
-) -> Any:
-    """Calls draw() for an in-place method such as Tensor.normal_(), which gets its tensor first."""
-    return draw(original, tensor, *arguments, **options)
 
 
 def attend(original: Callable[..., torch.Tensor], *arguments: Any, **options: Any) -> torch.Tensor:

@@ -21,7 +21,7 @@ from torch import nn
 
 from ..._base import abi
 from ..._base.nested import moved
-from ..._base.patching import replaced
+from ..._base.patching import replaced, wrapped
 from ..._reference import noise
 from ..._reference.conditions import Conditions
 from ..._reference.plan import Plan, Shortening
@@ -101,9 +101,8 @@ class Recorder:
             (OwnOptimizer, "step", self._with_fixed_noise),
         ]
         for owner, name, wrapper in wrappers:
-            self.patches.enter_context(
-                replaced(owner, name, _wrapping(getattr(owner, name), wrapper))
-            )
+            stand_in = wrapped(getattr(owner, name), wrapper)
+            self.patches.enter_context(replaced(owner, name, stand_in))
 
     @classmethod
     def if_requested(cls) -> Recorder | None:
@@ -312,11 +311,3 @@ class Recorder:
             plan.weights = str(self.directory / "initial.pt")
             torch.save(weights, plan.weights)
         return plan
-
-
-def _wrapping(original: Callable[..., Any], wrapper: Callable[..., Any]) -> Callable[..., Any]:
-    """Returns a function that calls `wrapper` with `original` before its own arguments.
-
-    functools.partial() would not do, because its result does not bind `self` as a class attribute.
-    """
-    return lambda *arguments, **options: wrapper(original, *arguments, **options)
