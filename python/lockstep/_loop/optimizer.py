@@ -14,6 +14,7 @@ from .._base import compressor_server, own_compressor
 from .._base import torch_private
 from .._base.job import job
 from .._base.library import ArgumentError, LockstepError
+from .._base.patching import replaced
 from .._base.process_sets import ProcessSet, global_process_set, optimizer_group
 from .._base.reduction import Average, ReduceOp
 from .._base.relaxed.local_steps import LocalSteps
@@ -175,12 +176,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
     def skip_synchronize(self) -> Iterator[None]:
         """Returns a context manager in which `step()` uses the gradients as they are and does not
         communicate."""
-        before = self._skips_synchronize
-        self._skips_synchronize = True
-        try:
+        with replaced(self, "_skips_synchronize", True):
             yield
-        finally:
-            self._skips_synchronize = before
 
     @torch_private.without_step_hooks
     def step(self, *arguments: Any, **options: Any) -> Any:

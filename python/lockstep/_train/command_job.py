@@ -12,13 +12,14 @@ import contextlib
 import ctypes
 import enum
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from ctypes import byref, c_int, c_void_p
 from typing import Any
 
 from .._base.group import Place
 from .._base.job import Job
 from .._base.library import COMMUNICATION, UNFIT, LockstepError, call_private, library
+from .._base.patching import replaced
 from .._base.settings import setting_list
 
 COLLECTIVES = ("barrier", "allreduce", "allgather", "broadcast", "reduce_scatter", "alltoall")
@@ -61,13 +62,8 @@ class CommandJob(Job):
         self.failure: LockstepError | None = None
         self.own_error: LockstepError | None = None
 
-    @contextlib.contextmanager
-    def running(self, mode: Mode) -> Iterator[None]:
-        before, self.mode = self.mode, mode
-        try:
-            yield
-        finally:
-            self.mode = before
+    def running(self, mode: Mode) -> contextlib.AbstractContextManager[None]:
+        return replaced(self, "mode", mode)
 
     def visible_place(self) -> Place:
         if self.mode is Mode.APART:

@@ -18,6 +18,7 @@ from typing import Any
 from torch import nn
 
 from ..._base.library import LockstepError
+from ..._base.patching import replaced
 from ..._base.swallowed import swallowed
 
 PACKAGES = ("lightning", "pytorch_lightning", "lightning_fabric")
@@ -162,12 +163,8 @@ class Hooks:
     def silenced(self) -> Iterator[None]:
         """Marks the hook calls inside the block as not part of the run, and discards their
         output."""
-        before, self.rehearsing = self.rehearsing, True
-        try:
-            with contextlib.redirect_stdout(io.StringIO()):
-                yield
-        finally:
-            self.rehearsing = before
+        with replaced(self, "rehearsing", True), contextlib.redirect_stdout(io.StringIO()):
+            yield
 
     def rejection(self, problem: str) -> LockstepError:
         """Returns an error whose hint is a script that trains the module with Lightning's
