@@ -29,6 +29,11 @@ def for_library(settings: Mapping[str, T]) -> dict[str, T]:
     return {key: value for key, value in settings.items() if not _is_for_python(key, value)}
 
 
+def without(section: str, settings: Mapping[str, T]) -> dict[str, T]:
+    """Returns the settings outside a section, such as "compress"."""
+    return {key: value for key, value in settings.items() if not key.startswith(section + ".")}
+
+
 def merged(*layers: Mapping[str, object]) -> dict[str, object]:
     """Returns the settings of all layers in their order, so that later ones override a preset."""
     result: dict[str, object] = {}

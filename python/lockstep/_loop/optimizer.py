@@ -20,7 +20,7 @@ from .._base.reduction import Average, ReduceOp
 from .._base.relaxed.local_steps import LocalSteps
 from .._base.relaxed.registry import rules
 from .._base.relaxed.rule import resolve
-from .._base.settings import for_library, merged
+from .._base.settings import for_library, merged, without
 from .reducer import Reducer
 from .relaxed import apply_rule
 from .replicas import Replicas
@@ -147,9 +147,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._rule = within = None
         if resolved.rule is not None:
             self._rule, within = apply_rule(resolved.rule, group, resolved.settings)
-            of_gradients = {
-                key: value for key, value in of_gradients.items() if not key.startswith("compress.")
-            }
+            of_gradients = without("compress", of_gradients)
         for note in resolved.unused.values():
             group.warn(note)
         self._reducer = Reducer(optimizer, names, op, of_gradients, group, sparse_as_dense, within)

@@ -20,7 +20,7 @@ from .._base.relaxed.links import Links, Tensors, ring_share
 from .._base.relaxed.local_steps import LocalSteps
 from .._base.relaxed.registry import rules
 from .._base.relaxed.rule import Rule
-from .._base.settings import for_library
+from .._base.settings import for_library, without
 
 
 class LibraryLinks(Links):
@@ -33,8 +33,7 @@ class LibraryLinks(Links):
         if "compress.exact_steps" in settings:  # the library counts exchanges
             steps = int(str(settings["compress.exact_steps"]))
             self.settings["compress.exact_steps"] = max(-(-steps // rule.period), 0)
-        inherited = job().settings.items()
-        exact = {key: value for key, value in inherited if not key.startswith("compress.")}
+        exact = without("compress", job().settings)
         self.within = _subgroup(group, self.ranks_within, exact)
         self.across = _subgroup(group, self.ranks_across, job().settings)
         self.choice = choice_of_loop(self.settings, self.across)

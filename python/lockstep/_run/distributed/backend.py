@@ -26,7 +26,7 @@ from ..._base import torch_private
 from ..._base.abi import DTYPE_CODES
 from ..._base.group import HOST, U8, Buffer
 from ..._base.library import call_private
-from ..._base.settings import for_library
+from ..._base.settings import for_library, without
 from ..options import Options
 from .connections import Connection, Connections
 from .groups import Groups
@@ -334,11 +334,7 @@ def install(options: Options, groups: Groups, nodes: list[str]) -> str:
     for method in *GLOO_COLLECTIVES, *GLOO_METHODS:
         _delegate(method)
     place = groups.world.place
-    settings = {
-        key: value
-        for key, value in for_library(options.settings).items()
-        if not key.startswith("compress.")
-    }
+    settings = without("compress", for_library(options.settings))
     connections = Connections(groups, nodes, settings)
 
     def create(request: Any, backend_options: Any) -> Any:

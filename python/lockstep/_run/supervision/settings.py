@@ -10,7 +10,7 @@ from torch.optim import Optimizer
 
 from ..._base.library import ask_private
 from ..._base.relaxed.registry import rules
-from ..._base.settings import for_library, setting_list
+from ..._base.settings import for_library, setting_list, without
 from ..distributed import nccl_algorithm
 from ..distributed.context import Context
 from ..observers import Observer
@@ -29,11 +29,7 @@ class Settings(Observer):
         self.unused_by_rule: list[str] = []
         self.reaches_nccl = False  # allreduce.name has selected an algorithm of NCCL
         # The supervisor reads the settings of the section `run` on every route.
-        self.settings = {
-            key: value
-            for key, value in for_library(options.settings).items()
-            if not key.startswith("run.")
-        }
+        self.settings = without("run", for_library(options.settings))
         self.link = options.simulated_link if ranks > options.ranks_per_link else ""
 
     def install(self, unused_by_rule: dict[str, str]) -> None:
