@@ -12,6 +12,7 @@ import gc
 import json
 import os
 import re
+import shutil
 import signal
 import sys
 import tempfile
@@ -160,15 +161,11 @@ def _disk_of(error: BaseException) -> str:
     if found or not number:
         return found
     free = ", ".join(
-        f"'{each}' has {_free_mib(each)} MiB" for each in places if os.path.isdir(each)
+        f"'{each}' has {shutil.disk_usage(each).free >> 20} MiB"
+        for each in filter(os.path.isdir, places)
     )
     problem = "exceeded your disk quota" if number == errno.EDQUOT else "run out of disk space"
     return f"a write has {problem}; {free} free now"
-
-
-def _free_mib(directory: str) -> int:
-    space = os.statvfs(directory)
-    return space.f_bavail * space.f_frsize >> 20
 
 
 def _is_gpu_memory(error: BaseException) -> bool:
