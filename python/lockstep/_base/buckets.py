@@ -18,11 +18,8 @@ VALUES_PER_CALL = 1 << 15  # on the CPU, a pass over this many takes about as lo
 
 
 def _is_like(gradient: torch.Tensor, flat: torch.Tensor) -> bool:
-    return (gradient.dtype, gradient.device, gradient.layout) == (
-        flat.dtype,
-        flat.device,
-        flat.layout,
-    )
+    is_dense = gradient.layout == torch.strided
+    return is_dense and gradient.dtype == flat.dtype and gradient.device == flat.device
 
 
 def _real(gradient: torch.Tensor) -> torch.Tensor:

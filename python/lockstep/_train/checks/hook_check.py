@@ -331,9 +331,7 @@ class HookCheck:
         ]
 
         def action(calling: bool) -> None:
-            if (
-                name == "backward"
-            ):  # this hook replaces loss.backward(), so it is compared with that
+            if name == "backward":  # it replaces loss.backward(), so it is compared with that
                 loss = self.runner.objective.loss(copy.deepcopy(self.example), training=True).mean
                 return (method if calling else torch.Tensor.backward)(loss)  # type: ignore[no-any-return]
             for each in self.weights:

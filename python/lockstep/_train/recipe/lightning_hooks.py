@@ -142,9 +142,7 @@ class Hooks:
         self.closed = False
         # True for calls that are not part of the run; their output is discarded.
         self.rehearsing = False
-        self.guard: Callable[[str], contextlib.AbstractContextManager[None]] = lambda _: (
-            contextlib.nullcontext()
-        )
+        self.guard: Callable[[str], contextlib.AbstractContextManager[Any]] = contextlib.nullcontext
 
     def has(self, *names: str) -> bool:
         """Returns whether any of these hooks is overridden and will be called."""

@@ -88,9 +88,7 @@ def _step_scheduler(script: Script, scheduler: Any, step: int, metric: float | N
 def has_modes(optimizer: Any) -> bool:
     """Returns whether the optimizer has eval() and train(), with which a schedule-free one swaps
     the weights."""
-    return callable(getattr(optimizer, "train", None)) and callable(
-        getattr(optimizer, "eval", None)
-    )
+    return all(callable(getattr(optimizer, name, None)) for name in ("train", "eval"))
 
 
 def layout_of(optimizers: list[Any], model: nn.Module) -> list[tuple[str, list[list[str]]]]:

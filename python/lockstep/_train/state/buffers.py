@@ -141,20 +141,17 @@ class State:
         """
         if not self.variables:
             return
-        floats, words = self.own, self.own
-        if buffers is not None:
-            floats, words = (
-                (self._array(buffers[0]), self.own)
-                if self.staged is None
-                else (self.staged, self.staged)
-            )
+        floats = words = self.own
+        if buffers is not None and self.staged is not None:
+            floats = words = self.staged
+        elif buffers is not None:
+            floats = self._array(buffers[0])
         self.floats.copy_(floats[: self.split])
         self.words.copy_((words[self.split :] / words[-1]).round_())
         copies = []
         for variable, view in self.views.items():
-            if not variable.in_place:
-                variable.set(view)
-            elif (tensor := variable.get()).grad_fn is None:
+            tensor = variable.get() if variable.in_place else None
+            if tensor is not None and tensor.grad_fn is None:
                 copies.append((tensor, view))
             else:
                 variable.set(view)
