@@ -98,21 +98,15 @@ def with_traceback(error: BaseException, status: int, context: str = "") -> Lock
     if exhausted := exhaustion.classify(error):
         status, hint = exhausted[0] or status, exhausted[1]
     elif HARDWARE_FAULT.search(summary):
-        status, hint = (
-            UNFIT,
-            "the GPU is faulty or unavailable: check nvidia-smi, or exclude this node",
-        )
+        status = UNFIT
+        hint = "the GPU is faulty or unavailable: check nvidia-smi, or exclude this node"
     elif PEER_FAILURE.search(summary):
-        status, hint = (
-            COMMUNICATION,
-            "another GPU has probably failed: check nvidia-smi, then resume the run",
-        )
+        status = COMMUNICATION
+        hint = "another GPU has probably failed: check nvidia-smi, then resume the run"
     elif CONTEXT_LOSS.search(summary):
         summary += " (the CUDA context is lost)"  # a Slurm job relaunches once
-        status, hint = (
-            DEVICE,
-            "resume the run; if the error recurs, find the kernel with CUDA_LAUNCH_BLOCKING=1",
-        )
+        status = DEVICE
+        hint = "resume the run; if the error recurs, find the kernel with CUDA_LAUNCH_BLOCKING=1"
     return LockstepError(f"{context}{summary}\n{text}", hint, status)
 
 

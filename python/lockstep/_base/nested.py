@@ -53,11 +53,9 @@ def moved(value: Any, device: torch.device | str | None = None, copy: bool = Tru
     memory with the originals."""
 
     def move(leaf: Any) -> Any:
-        return (
-            leaf.detach().to(device or leaf.device, copy=copy)
-            if isinstance(leaf, torch.Tensor)
-            else leaf
-        )
+        if isinstance(leaf, torch.Tensor):
+            return leaf.detach().to(device or leaf.device, copy=copy)
+        return leaf
 
     return map_leaves(move, value)
 

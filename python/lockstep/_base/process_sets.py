@@ -45,11 +45,9 @@ class ProcessSet:
     def process_set_id(self) -> int | None:
         """The ID of the set, or None if it is not registered. The global set has the ID 0."""
         running = current()
-        return (
-            self._id
-            if self._id == 0 or (running is not None and self._id in running.groups)
-            else None
-        )
+        if self._id == 0 or (running is not None and self._id in running.groups):
+            return self._id
+        return None
 
     @property
     def ranks(self) -> list[int] | None:

@@ -67,11 +67,9 @@ class Find(NamedTuple):
                 return self.key.__get__(self.holder)
             if isinstance(self.holder, type):
                 return vars(self.holder)[self.key]
-            return (
-                dict.get(self.holder, self.key)
-                if isinstance(self.holder, dict)
-                else self.holder[self.key]
-            )
+            if isinstance(self.holder, dict):
+                return dict.get(self.holder, self.key)
+            return self.holder[self.key]
         return None
 
     def set(self, value: Any) -> None:

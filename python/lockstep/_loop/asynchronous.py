@@ -124,10 +124,8 @@ def allreduce_async(
 
     Unlike in `allreduce()`, an integer tensor keeps its type.
     """
-    how = (
-        Reduction(chosen_op(average, op), prescale_factor, postscale_factor),
-        group_of(process_set),
-    )
+    reduction = Reduction(chosen_op(average, op), prescale_factor, postscale_factor)
+    how = reduction, group_of(process_set)
     return _start("allreduce", name, process_set, [tensor], lambda x: reduce_with_gradient(x, *how))
 
 
@@ -145,10 +143,8 @@ def allreduce_async_(
     The result is in `tensor` once `synchronize()` has returned. An integer tensor keeps its type,
     also for an average.
     """
-    how = (
-        Reduction(chosen_op(average, op), prescale_factor, postscale_factor),
-        group_of(process_set),
-    )
+    reduction = Reduction(chosen_op(average, op), prescale_factor, postscale_factor)
+    how = reduction, group_of(process_set)
     return _start(
         "allreduce",
         name,

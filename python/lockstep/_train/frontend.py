@@ -111,10 +111,8 @@ class Frontend:
     def set_plan(self, **plan: Any) -> None:
         assert self.data
         self.plan = Plan(**plan)
-        self.script.task.steps, self.script.task.epoch_steps = (
-            self.plan.steps,
-            self.plan.steps_per_epoch,
-        )
+        self.script.task.steps = self.plan.steps
+        self.script.task.epoch_steps = self.plan.steps_per_epoch
         self.data.set_plan(self.plan)
 
     def make_optimizer(self, named: bool, **settings: Any) -> dict[str, bool] | None:
@@ -169,11 +167,9 @@ class Frontend:
         if self.settings.weights:
             Trials(self.script).restore_progress(self.settings.weights)
         if hdf5 := self.settings.hdf5:
-            task.input, task.target, task.classes = (
-                tuple(hdf5["input"]),
-                tuple(hdf5["target"]),
-                hdf5["classes"],
-            )
+            task.input = tuple(hdf5["input"])
+            task.target = tuple(hdf5["target"])
+            task.classes = hdf5["classes"]
 
     def keep_copy(self, run: str) -> None:
         """Stores the code, the results of the trial passes and the findings in the run

@@ -259,11 +259,9 @@ class PowerSgd(Codec):
         old_q, *residual = self.state
         values = values.float().add_(*residual) if residual else values.float()
         matrices = _batches(values, self.m_shapes)
-        all_p, all_q, mean = (
-            values.new_empty(self.p_size),
-            torch.empty_like(old_q),
-            torch.empty_like(values),
-        )
+        all_p = values.new_empty(self.p_size)
+        all_q = torch.empty_like(old_q)
+        mean = torch.empty_like(values)
         ps, qs = _batches(all_p, self.p_shapes), _batches(all_q, self.q_shapes)
         for m, p, q in zip(matrices, ps, _batches(old_q, self.q_shapes)):
             torch.bmm(q, m.mT, out=p)

@@ -14,11 +14,9 @@ NAMES = ("test", "validation", "val", "valid")
 # The number of samples that are compared. Real labels are all equal with a probability of at most
 # 2^-32 if no class has a majority.
 COMPARED = 32
-TRAINING_DATA, HIDDEN, SUSPECT = (
-    "is the training data",
-    "has hidden labels",
-    "seems to have no labels",
-)
+TRAINING_DATA = "is the training data"
+HIDDEN = "has hidden labels"
+SUSPECT = "seems to have no labels"
 
 
 class Choice(NamedTuple):

@@ -29,11 +29,9 @@ def state_of(generator: Any) -> Any:
         return generator.get_state()
     if isinstance(generator, random.Random):
         return generator.getstate()
-    return (
-        generator.bit_generator.state
-        if hasattr(generator, "bit_generator")
-        else generator.get_state(legacy=False)
-    )
+    if hasattr(generator, "bit_generator"):
+        return generator.bit_generator.state
+    return generator.get_state(legacy=False)
 
 
 def set_state(generator: Any, state: Any) -> None:
@@ -198,11 +196,9 @@ class SampleGenerators:
             self._reseed(self.of_part[id(part)])
             return original(dataset, index)
 
-        return (
-            replaced(ConcatDataset, "__getitem__", get_item)
-            if self.in_part
-            else contextlib.nullcontext()
-        )
+        if self.in_part:
+            return replaced(ConcatDataset, "__getitem__", get_item)
+        return contextlib.nullcontext()
 
     @contextlib.contextmanager
     def preserved(self) -> Iterator[None]:

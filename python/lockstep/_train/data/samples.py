@@ -70,11 +70,9 @@ def label_of(sample: Any, keys: tuple[str, ...] = LABEL_KEYS) -> Any:
     """Returns the label of a sample or a batch, or None if it has none."""
     if isinstance(sample, Mapping):
         return next((sample[key] for key in keys if key in sample), None)
-    return (
-        sample[1]
-        if isinstance(sample, (tuple, list)) and len(sample) > 1
-        else getattr(sample, "y", None)
-    )
+    if isinstance(sample, (tuple, list)) and len(sample) > 1:
+        return sample[1]
+    return getattr(sample, "y", None)
 
 
 def uniform_value(label: Any) -> str | None:
@@ -157,11 +155,9 @@ def count_classes(dataset: Any) -> int:
         )
     if isinstance(dataset, list):
         with contextlib.suppress(TypeError, ValueError):
-            return (
-                max(operator.index(label) for _, label in dataset) + 1
-                if isinstance(dataset[0], tuple)
-                else 0
-            )
+            if isinstance(dataset[0], tuple):
+                return max(operator.index(label) for _, label in dataset) + 1
+            return 0
     return next(
         filter(None, (count_stored_labels(dataset, name) for name in ("targets", "labels"))), 0
     )

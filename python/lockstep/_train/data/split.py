@@ -36,11 +36,9 @@ def reads_batches(dataset: Any) -> bool:
         if "__getitems__" in vars(kind):
             # Subset.__getitems__ only loops over the samples, unless its dataset has the method
             # too.
-            return (
-                reads_batches(dataset.dataset)
-                if kind is data.Subset
-                else callable(dataset.__getitems__)
-            )
+            if kind is data.Subset:
+                return reads_batches(dataset.dataset)
+            return callable(dataset.__getitems__)
         if "__getitem__" in vars(kind):
             break
     return False

@@ -65,11 +65,9 @@ def is_column(value: Any, rows: int) -> bool:
     and a target in a batch of two, does not count."""
 
     def holds_columns(item: Any) -> bool:
-        return (
-            all(map(holds_columns, item.values()))
-            if isinstance(item, Mapping)
-            else has_rows(item, rows)
-        )
+        if isinstance(item, Mapping):
+            return all(map(holds_columns, item.values()))
+        return has_rows(item, rows)
 
     return has_rows(value, rows) and (hasattr(value, "shape") or not all(map(holds_columns, value)))
 
@@ -109,11 +107,9 @@ def unusable(leaf: Any) -> Any:
     not use it.
     """
     if isinstance(leaf, torch.Tensor):
-        return (
-            torch.tensor(math.nan)
-            if leaf.ndim == 0 and leaf.is_floating_point()
-            else moved(leaf, "meta")
-        )
+        if leaf.ndim == 0 and leaf.is_floating_point():
+            return torch.tensor(math.nan)
+        return moved(leaf, "meta")
     return leaf if isinstance(leaf, (str, bool)) else None
 
 
@@ -194,11 +190,9 @@ class Recording:
         found = {}
 
         def stop(path: str, value: Any) -> bool:
-            return (
-                is_column(value, self.rows)
-                if paths is None
-                else path in paths and has_rows(value, self.rows)
-            )
+            if paths is None:
+                return is_column(value, self.rows)
+            return path in paths and has_rows(value, self.rows)
 
         def collect(path: str, value: Any) -> Any:
             if stop(path, value):
@@ -262,8 +256,6 @@ def is_close(value: Any, expected: torch.Tensor) -> bool:
         return False
     tolerance = 1e-4 if value.element_size() > 2 else 2**-6
     exact = not (value.is_floating_point() or value.is_complex())
-    return (
-        torch.equal(value, expected)
-        if exact
-        else torch.allclose(value, expected, tolerance, tolerance, True)
-    )
+    if exact:
+        return torch.equal(value, expected)
+    return torch.allclose(value, expected, tolerance, tolerance, True)

@@ -163,11 +163,9 @@ def kept(arguments: tuple[Any, ...]) -> list[Any]:
     def convert(leaf: Any) -> Any:
         if type(leaf).__module__ == "numpy":
             return leaf.copy()
-        return (
-            leaf.float()
-            if getattr(leaf, "dtype", None) in (torch.bfloat16, torch.float16)
-            else leaf
-        )
+        if getattr(leaf, "dtype", None) in (torch.bfloat16, torch.float16):
+            return leaf.float()
+        return leaf
 
     return [map_leaves(convert, moved(each, "cpu")) for each in arguments]
 

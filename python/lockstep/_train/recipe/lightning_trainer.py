@@ -171,11 +171,9 @@ class Trainer:
 
         It has none while it creates its loaders, because they must be those of a single process.
         """
-        return (
-            contextlib.nullcontext()
-            if isinstance(owner, nn.Module)
-            else replaced(owner, "trainer", self)
-        )
+        if isinstance(owner, nn.Module):
+            return contextlib.nullcontext()
+        return replaced(owner, "trainer", self)
 
     def signature(self) -> str:
         """Returns a text that changes with the optimizers' hyperparameters and the schedulers'

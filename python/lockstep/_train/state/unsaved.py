@@ -56,10 +56,8 @@ class Unsaved:
         """Stores the numbers in lists that can be compared without a Python loop. A large model has
         thousands, such as in_features."""
         self.numbers = numbers
-        self.owners, self.keys = (
-            [vars(each.module) for each in numbers],
-            [each.key for each in numbers],
-        )
+        self.owners = [vars(each.module) for each in numbers]
+        self.keys = [each.key for each in numbers]
         self.values = list(map(dict.get, self.owners, self.keys))
 
     def check_written(self) -> None:
