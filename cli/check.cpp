@@ -11,7 +11,6 @@
 #include "cli/installation.h"
 #include "cli/ranks/container_option.h"
 #include "cli/scale/scale_script.h"
-#include "core/system/path_text.h"
 #include "tools/check/report.h"
 #include "tools/check/trial.h"
 #include "tools/check/verdict.h"
@@ -147,7 +146,7 @@ int run_check(Context& context) {
   if (const std::string rule = config.part_name("sync");
       check::trial_config(config, ranks).part_name("sync") != rule)
     request.replaced_rule = rule;
-  const trainer::SignalWatch signals;
+  const SignalWatch signals;
   return check::print_verdict(request, signals);
 }
 

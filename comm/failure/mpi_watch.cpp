@@ -2,14 +2,12 @@
 
 #include <spdlog/fmt/fmt.h>
 
-#include <algorithm>
 #include <array>
 #include <chrono>
 #include <new>
 #include <thread>
 
 #include "comm/failure/mpi_tags.h"
-#include "comm/flight_records.h"
 #include "comm/patience.h"
 
 namespace lockstep::comm {
@@ -87,7 +85,6 @@ void MpiWatch::stop(bool failed) {
 }
 
 void MpiWatch::publish(int transport, const Position& position) {
-  if (!records_calls()) return;
   const std::lock_guard lock(mutex_);
   recorder_.note(transport, position);
 }

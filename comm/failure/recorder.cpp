@@ -3,7 +3,6 @@
 #include <spdlog/fmt/fmt.h>
 #include <unistd.h>
 
-#include <atomic>
 #include <chrono>
 #include <mutex>
 #include <nlohmann/json.hpp>
@@ -11,6 +10,7 @@
 #include "comm/flight_records.h"
 #include "core/dtype.h"
 #include "core/system/host_name.h"
+#include "core/text.h"
 
 namespace lockstep::comm {
 
@@ -55,7 +55,6 @@ std::string line_of(const Call& call, const WallClock& clock) {
 
 std::mutex directory_mutex;
 std::string record_directory;  // NOLINT(cert-err58-cpp): an empty string does not throw
-std::atomic<bool> recording{true};
 
 }  // namespace
 
@@ -115,11 +114,10 @@ std::string record_text(int rank, const std::vector<Call>& calls, const std::vec
                                  rank, quoted(this_host()), getpid(), clock.at(now_ns()));
   for (const Call& call : calls) text += line_of(call, clock);
   for (const ThreadStack& stack : stacks) {
-    std::string frames;
-    for (const std::string& frame : stack.frames) frames += (frames.empty() ? "" : ",") + quoted(frame);
     text += fmt::format(R"({{"event":"thread","name":{},"state":"{}","stack":[{}]}})"
                         "\n",
-                        quoted(stack.name), stack.waits ? "waiting" : "running", frames);
+                        quoted(stack.name), stack.waits ? "waiting" : "running",
+                        join_texts(stack.frames, ",", quoted));
   }
   return text;
 }
@@ -133,8 +131,5 @@ std::string flight_records_directory() {
   const std::lock_guard lock(directory_mutex);
   return record_directory;
 }
-
-void record_calls(bool on) noexcept { recording = on; }
-bool records_calls() noexcept { return recording.load(std::memory_order_relaxed); }
 
 }  // namespace lockstep::comm

@@ -4,29 +4,22 @@
 #include <charconv>
 #include <cmath>
 #include <limits>
-#include <sstream>
 #include <string_view>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "data/elements.h"
+#include "data/name_words.h"
+#include "data/numbers.h"
 #include "data/schema/class_labels.h"
 #include "data/schema/scales.h"
 #include "data/schema/split_tensors.h"
 
 namespace lockstep::data {
 namespace {
-
-std::string tensor_list(const Dataset& dataset) {
-  std::string list;
-  for (const auto& tensor : dataset.sample()) {
-    list += fmt::format("{}{} {} {}", list.empty() ? "" : ", ", tensor.name, name_of(tensor.dtype),
-                        tensor.shape.text());
-  }
-  return list;
-}
 
 std::vector<double> per_channel(const Dataset& dataset, const Options& settings, const char* key,
                                 std::int64_t channels, double fallback) {
@@ -58,22 +51,6 @@ void expect_own_mean(const Dataset& dataset, const std::string& name) {
 }
 
 }  // namespace
-
-std::vector<double> numbers_in(std::string_view text) {
-  std::vector<double> numbers;
-  const char* at = text.data();
-  const char* const end = at + text.size();
-  while (at < end) {
-    if (std::string_view(", ;\t\n()[]").find(*at) != std::string_view::npos) {
-      ++at;
-      continue;
-    }
-    const auto [next, failure] = std::from_chars(at, end, numbers.emplace_back());
-    if (failure != std::errc{}) return {};
-    at = next;
-  }
-  return numbers;
-}
 
 double input_unit(const Dataset& dataset, const TensorSpec& input) {
   const std::vector<double> stated = numbers_in(dataset.fact(kInputUnit));
@@ -120,8 +97,9 @@ int choose_tensor(const Dataset& dataset, const std::string& given, const std::s
   for (const auto& tensor : dataset.sample()) names.push_back(tensor.name);
   const int index = find_named(names, given, candidates);
   if (index >= 0 || given.empty()) return index;
+  std::ranges::transform(dataset.sample(), names.begin(), &TensorSpec::text);
   throw Error(Fault::config, fmt::format("{}: the dataset has no tensor '{}'", where, given),
-              "choose one of: " + tensor_list(dataset));
+              fmt::format("choose one of: {}", fmt::join(names, ", ")));
 }
 
 Normalisation normalisation_of(const Dataset& dataset, const Options& settings, const std::string& name,
@@ -170,9 +148,8 @@ void read_tensor(const Dataset& dataset, int tensor, std::span<const std::int64_
 }
 
 std::vector<std::string> names_of_classes(const Dataset& samples, std::int64_t classes) {
-  std::vector<std::string> names;
-  std::istringstream lines(samples.fact("class_names"));
-  for (std::string name; std::getline(lines, name) && std::ssize(names) < classes;) names.push_back(name);
+  std::vector<std::string> names = list_items(samples.fact("class_names"));
+  if (std::ssize(names) > classes) names.resize(static_cast<std::size_t>(std::max<std::int64_t>(0, classes)));
   const std::string first = samples.fact("first_label");
   std::int64_t number = 0;
   std::from_chars(first.data(), first.data() + first.size(), number);

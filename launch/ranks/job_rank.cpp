@@ -10,18 +10,17 @@
 #include <map>
 #include <thread>
 
+#include "core/system/exit_codes.h"
 #include "core/system/host_name.h"
 #include "core/system/input_file.h"
 #include "core/system/launcher.h"
+#include "core/system/signals.h"
 #include "launch/ranks/messages.h"
 #include "launch/ranks/signal_queue.h"
-#include "launch/relaunch/launch_watch.h"
 #include "trainer/files/rescue_token.h"
 #include "trainer/files/run_file_names.h"
 #include "trainer/files/stop_file.h"
 #include "trainer/report/run_files.h"
-#include "trainer/run/exit_codes.h"
-#include "trainer/run/signals.h"
 #include "trainer/usage/memory_text.h"
 #include "trainer/usage/process_family.h"
 
@@ -85,7 +84,7 @@ void JobRank::record_signal(int number) const {
 int JobRank::finish(int code) const {
   if (code == 0) return 0;
   create_file_once(exit_file_, std::to_string(code) + "\n");
-  if (code == trainer::kStoppedExitCode) return 0;  // Open MPI would hang after this code
+  if (code == kStoppedExitCode) return 0;  // Open MPI would hang after this code
   std::ifstream groups("/proc/self/cgroup");
   if (exceeded_memory_limit(groups, "/sys/fs/cgroup"))
     write_fully(STDERR_FILENO, "lockstep: the job exceeded its memory limit on " + this_host() +
@@ -108,10 +107,8 @@ bool JobRank::another_rank_may_save(int ranks) const {
   const std::string ended_prefix = exit_file.filename().string() + ".ended-";
   bool has_token = false;
   int ended = 0;
-  std::error_code failure;
-  for (std::filesystem::directory_iterator entry(exit_file.parent_path(), failure), end; entry != end;
-       entry.increment(failure)) {
-    const std::string name = entry->path().filename();
+  for (const auto& file : directory_entries(exit_file.parent_path())) {
+    const std::string name = file.filename();
     if (name.starts_with(trainer::kRescueTokenPrefix)) has_token = true;
     if (name.starts_with(ended_prefix)) ++ended;
   }

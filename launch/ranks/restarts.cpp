@@ -4,16 +4,16 @@
 #include <unistd.h>
 
 #include <chrono>
-#include <filesystem>
 #include <optional>
 #include <utility>
 
 #include "core/error.h"
+#include "core/system/exit_codes.h"
+#include "core/system/input_file.h"
 #include "launch/ranks/signal_queue.h"
 #include "launch/ranks/supervisor.h"
 #include "launch/relaunch/job_files.h"
 #include "launch/relaunch/job_machine.h"
-#include "trainer/run/exit_codes.h"
 #include "trainer/usage/memory_text.h"
 #include "trainer/usage/usage_summary.h"
 
@@ -86,10 +86,8 @@ class TrainingLaunches {
     };
     if (!run_.empty()) return run_;
     if (const std::string& given = training_.run_directory; !given.empty()) return is_own(given) ? given : "";
-    std::error_code failure;
-    for (std::filesystem::directory_iterator entry("runs", failure), end; entry != end;
-         entry.increment(failure))
-      if (is_own(entry->path())) return entry->path();
+    for (const auto& run : directory_entries("runs"))
+      if (is_own(run)) return run;
     return "";
   }
 
@@ -107,7 +105,7 @@ class TrainingLaunches {
   /// Prints the job's resource usage after a failure, and returns `code`. Ranks that finish or stop normally
   /// print the usage themselves.
   [[nodiscard]] int end(int code) const {
-    if (code != 0 && code != trainer::kStoppedExitCode && !run_.empty())
+    if (code != 0 && code != kStoppedExitCode && !run_.empty())
       for (const std::string& line : trainer::failed_job_usage(run_, "")) print_restart_line(line);
     return code;
   }

@@ -3,7 +3,8 @@
 
 #include <cmath>
 
-#include "comm/worlds.h"
+#include "tests/support/stored_weights.h"
+#include "tests/support/thread_world.h"
 #include "tests/trainer/compressed_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 

@@ -4,7 +4,6 @@
 #include <cstring>
 #include <functional>
 #include <iterator>
-#include <numeric>
 #include <optional>
 #include <set>
 
@@ -231,8 +230,6 @@ std::vector<std::pair<std::string, double>> PrecisionTally::results(std::span<co
 
 const Registry<Metric>::Row kAveragePrecision{
     "average_precision", "mean average precision (mAP) of detected boxes by COCO's rule",
-    kAveragePrecisionSettings, [](const Options& settings) -> std::unique_ptr<Metric> {
-      return std::make_unique<AveragePrecision>(settings);
-    }};
+    kAveragePrecisionSettings, Registry<Metric>::construct<AveragePrecision>};
 
 }  // namespace lockstep::trainer

@@ -10,7 +10,6 @@
 #include <cerrno>
 #include <cstdint>
 #include <cstring>
-#include <filesystem>
 #include <fstream>
 #include <memory>
 #include <optional>
@@ -227,8 +226,6 @@ StoredTensors open_safetensors(const std::string& path) {
   }
   return tensors;
 }
-
-NamedTensors read_safetensors(const std::string& path) { return read_all(open_safetensors(path)); }
 
 std::map<std::string, std::string> safetensors_facts(const std::string& path) {
   Data data;

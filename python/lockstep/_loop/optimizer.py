@@ -14,12 +14,13 @@ from .._base import compressor_server, own_compressor
 from .._base import torch_private
 from .._base.job import job
 from .._base.library import ArgumentError, LockstepError
+from .._base.patching import replaced
 from .._base.process_sets import ProcessSet, global_process_set, optimizer_group
 from .._base.reduction import Average, ReduceOp
 from .._base.relaxed.local_steps import LocalSteps
 from .._base.relaxed.registry import rules
 from .._base.relaxed.rule import resolve
-from .._base.settings import for_library, merged
+from .._base.settings import for_library, merged, without
 from .reducer import Reducer
 from .relaxed import apply_rule
 from .replicas import Replicas
@@ -146,9 +147,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._rule = within = None
         if resolved.rule is not None:
             self._rule, within = apply_rule(resolved.rule, group, resolved.settings)
-            of_gradients = {
-                key: value for key, value in of_gradients.items() if not key.startswith("compress.")
-            }
+            of_gradients = without("compress", of_gradients)
         for note in resolved.unused.values():
             group.warn(note)
         self._reducer = Reducer(optimizer, names, op, of_gradients, group, sparse_as_dense, within)
@@ -175,12 +174,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
     def skip_synchronize(self) -> Iterator[None]:
         """Returns a context manager in which `step()` uses the gradients as they are and does not
         communicate."""
-        before = self._skips_synchronize
-        self._skips_synchronize = True
-        try:
+        with replaced(self, "_skips_synchronize", True):
             yield
-        finally:
-            self._skips_synchronize = before
 
     @torch_private.without_step_hooks
     def step(self, *arguments: Any, **options: Any) -> Any:

@@ -25,7 +25,8 @@ from .._base.relaxed.rule import Rule, resolve
 from .._base.user_code import is_script_thread
 from . import exits, patches, script
 from .check.probe import Probe
-from .distributed import backend, compression, ddp, fsdp, gpu_setup, rendezvous
+from .distributed import backend, ddp, fsdp, gpu_setup, rendezvous
+from .distributed.context import Context
 from .distributed.groups import Groups
 from .distributed.own_codec import OwnState
 from .frozen import use as frozen
@@ -54,12 +55,6 @@ from .timing.monitor import Monitor
 
 T = TypeVar("T")
 INTERVAL_S = 0.25  # between two rounds of a supervising thread
-
-
-def run_script(early: Early) -> int:
-    """Runs the script under supervision, and returns the exit code. A failure ends the whole
-    job."""
-    return Launcher(early).run()
 
 
 class Launcher:
@@ -94,7 +89,8 @@ class Launcher:
         self.mistakes = Mistakes(groups, directory, models, samples, self.hangs.home)
         self.nonfinite = Watch(options, groups, directory, samples, self.steps, observers)
         timed = self.progress, self.hangs.gpu, self.nonfinite.observations, self.mistakes
-        self.communication = compression.prepare(options, groups, directory)
+        self.communication = Context(options, groups, directory)
+        self.communication.load_choices()
         self.monitor = Monitor(self.communication, models, self.restart, *timed)
         try:
             self.log = StepLog(directory.path, groups.world, options, self.progress)
@@ -122,7 +118,8 @@ class Launcher:
         ]
 
     def run(self) -> int:
-        """Collective. Runs the script with its supervising threads, and returns the exit code."""
+        """Collective. Runs the script with its supervising threads, and returns the exit code. A
+        failure ends the whole job."""
         self.guarded(self.install)
         # This thread starts first, because a stop must not wait for the copy of --stage.
         self.threads = [self.supervise(self.exchange_rounds)]
@@ -156,7 +153,7 @@ class Launcher:
             self.progress.install()
             self.monitor.install()
             self.mistakes.install()
-        self.stop.install()
+        self.stop.handlers.install()
         self.startup.install(self.groups.world, self.directory)
         is_frozen = frozen.install(
             self.restart.command, self.directory.path, self.directory.rank, self.directory.note
@@ -184,7 +181,7 @@ class Launcher:
     def install_communication(self, rule: Rule | None) -> None:
         """Collective. Arranges for the script's models to get the rule or the compressor."""
         attach: Callable[[DistributedDataParallel], object] | None = None
-        compresses = rule is None and compression.active_context() is not None
+        compresses = rule is None and self.communication.compresses
         if rule is not None:
             self.relaxation = Relaxation(rule, self.communication)
             self.relaxation.install()
@@ -303,7 +300,7 @@ class Launcher:
         """Collective. Writes the results of the run, ends MPI, and returns the exit code."""
         # The cause depends on the script's signal handlers, which the next line removes.
         cause = self.stop.cause_of_end()
-        self.stop.ignore_signals()
+        self.stop.handlers.ignore()
         causes = self.groups.world.allgather_object(self.usage.cause(cause))
         reason = MEMORY_STOP if MEMORY_STOP in causes else next(filter(None, causes), "")
         if self.drift.samples:

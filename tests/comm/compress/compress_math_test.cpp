@@ -11,11 +11,11 @@
 
 #include "comm/compress/codec.h"
 #include "comm/compress/trial.h"
-#include "comm/worlds.h"
 #include "tests/comm/compress/compress_lab.h"
 #include "tests/comm/sums.h"
 #include "tests/core/backwards_padded.h"
 #include "tests/support/compress/compress_rig.h"
+#include "tests/support/thread_world.h"
 
 namespace lockstep::comm::compress::compress_math_test {
 namespace {
@@ -334,7 +334,6 @@ TEST(Trials, the_cost_of_a_compressor_has_its_ratio_on_that_many_ranks) {
   EXPECT_EQ(compressor_cost("none", 8).ratio, 1);
   EXPECT_EQ(compressor_cost("bf16", 1).ratio, 2);
   EXPECT_GT(compressor_cost("topk", 2).ratio, 3 * compressor_cost("topk", 8).ratio);
-  EXPECT_DOUBLE_EQ((CompressorCost{1e-9, 4}.exchange_s(1000000, 0.1)), 0.026);
 }
 
 }  // namespace

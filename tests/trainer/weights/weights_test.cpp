@@ -1,5 +1,6 @@
 // Weights by name into and out of models: round trips through files, foreign names, and precise refusals.
 #include "trainer/weights/weights.h"
+#include "tests/support/stored_weights.h"
 
 #include <gtest/gtest.h>
 
@@ -60,7 +61,8 @@ TEST(Weights, checkpoint_state_repeats_every_bit) {
   StateMap saved;
   StateWriter writer(saved);
   StateWriter model = writer.scope("model");
-  from.store.save(model);
+  from.store.save_trained(model);
+  from.store.save_frozen(model);
   const std::string path = scratch("shared.h5");
   write_state_file(path, saved);
   assign_weights({"step-1", open_model_state(path), true}, *into.model, into.store);
@@ -90,7 +92,8 @@ TEST_P(WeightsOfRuns, newest_checkpoint_is_loaded) {
     Checkpoint checkpoint;
     checkpoint.step = static_cast<std::int64_t>(seed);
     StateWriter writer = StateWriter(checkpoint.shared).scope("model");
-    from.store.save(writer);
+    from.store.save_trained(writer);
+    from.store.save_frozen(writer);
     newest = save_checkpoint(run, checkpoint, {}, control);
   }
   const Subject second = make(2);
@@ -235,7 +238,7 @@ TEST(Weights, published_resnet20_state_dict_loads) {
   LOCKSTEP_NEEDS_DATA(path);
   Subject subject = resnet();
   load_weights(path, *subject.model, subject.store);
-  const NamedTensors file = read_state_dict(path);
+  const NamedTensors file = read_all(open_state_dict(path));
   EXPECT_EQ(subject.store.read("linear.weight"), file.at("linear.weight").values);
   EXPECT_EQ(subject.store.read("bn1.running_var"), file.at("bn1.running_var").values);
   Subject option_b("resnet", {{"shortcut", "B"}}, images({3, 32, 32}, 10), 1);
