@@ -18,11 +18,9 @@ namespace lockstep::cli {
 
 namespace {
 
-// The long names of an option: one in cxxopts 3.0, a list since 3.1.
-void add_names(const std::string& name, std::vector<std::string>& all) { all.push_back("--" + name); }
-void add_names(const std::vector<std::string>& names, std::vector<std::string>& all) {
-  for (const std::string& name : names) add_names(name, all);
-}
+// The long name of an option: a string in cxxopts 3.0, a list since 3.1.
+[[maybe_unused]] std::string long_name(const std::string& name) { return name; }
+[[maybe_unused]] std::string long_name(const std::vector<std::string>& names) { return names.front(); }
 
 /// Refuses a word that is no option and has no place: forgotten --set, misspelt option.
 void refuse_left_over(const cxxopts::Options& options, const std::string& word) {
@@ -33,7 +31,7 @@ void refuse_left_over(const cxxopts::Options& options, const std::string& word) 
   }
   std::vector<std::string> known;
   for (const std::string& group : options.groups())
-    for (const auto& option : options.group_help(group).options) add_names(option.l, known);
+    for (const auto& option : options.group_help(group).options) known.push_back("--" + long_name(option.l));
   const std::string name = word.substr(0, word.find('='));
   const std::string meant = nearest(name, known);
   const bool has_keys = std::ranges::find(known, "--set") != known.end();
@@ -66,6 +64,15 @@ std::optional<cxxopts::ParseResult> parse_words(cxxopts::Options options, const 
     throw Error(Fault::config, error.what(), "`" + options.program() + " --help` lists the options");
   }
   std::printf("%s", help_text(options).c_str());
+  return std::nullopt;
+}
+
+std::optional<TypedOption> find_option(const cxxopts::Options& usage, const std::string& word) {
+  const std::string flag = word.substr(0, word.starts_with("--") ? word.find('=') : 2);
+  for (const std::string& group : usage.groups())
+    for (const auto& option : usage.group_help(group).options)
+      if (flag == "--" + long_name(option.l) || (!option.s.empty() && flag == "-" + option.s))
+        return TypedOption{long_name(option.l), flag == word && !option.has_implicit};
   return std::nullopt;
 }
 

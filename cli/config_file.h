@@ -15,6 +15,14 @@ namespace lockstep::cli {
 [[nodiscard]] std::optional<cxxopts::ParseResult> parse_words(cxxopts::Options options,
                                                               const Context& context);
 
+/// An option as it is written on a command line.
+struct TypedOption {
+  std::string name;    ///< the long one, without dashes
+  bool value_follows;  ///< its value is the next argument
+};
+/// Returns the option of `usage` that the argument `word` begins with, if any.
+[[nodiscard]] std::optional<TypedOption> find_option(const cxxopts::Options& usage, const std::string& word);
+
 /// The values of --set.
 [[nodiscard]] std::vector<std::string> overrides_of(const cxxopts::ParseResult& words);
 

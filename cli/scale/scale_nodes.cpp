@@ -5,7 +5,6 @@
 
 #include <algorithm>
 #include <cstdlib>
-#include <map>
 
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
@@ -22,10 +21,6 @@ namespace lockstep::cli {
 namespace {
 
 using ArgumentList = std::vector<std::string>;
-
-// The long name of an option: a string in cxxopts 3.0, a list since 3.1.
-[[maybe_unused]] std::string long_name(const std::string& name) { return name; }
-[[maybe_unused]] std::string long_name(const ArgumentList& names) { return names.front(); }
 
 /// An option of scale_usage() on the command line.
 struct OwnOption {
@@ -55,12 +50,7 @@ bool is_shared_option(const OwnOption& option, bool of_script) {
 }
 
 SplitCommand split_scale_command(const Context& context, bool of_script) {
-  std::map<std::string, cxxopts::HelpOptionDetails> known;
   const cxxopts::Options usage = scale_usage();
-  for (const std::string& group : usage.groups())
-    for (const auto& option : usage.group_help(group).options)
-      known["--" + long_name(option.l)] = known["-" + option.s] = option;
-  known.erase("-");
   SplitCommand split{.end = context.argc()};
   for (int i = 0; i < context.argc(); ++i) {
     const std::string word = context.argv()[i];
@@ -72,15 +62,13 @@ SplitCommand split_scale_command(const Context& context, bool of_script) {
         break;
       }
     }
-    const std::string flag = word.substr(0, word.starts_with("--") ? word.find('=') : 2);
-    const auto found = known.find(flag);
-    if (found == known.end()) {
+    const auto found = find_option(usage, word);
+    if (!found) {
       split.slurm.push_back(word);
       continue;
     }
-    OwnOption option{long_name(found->second.l), {word}};
-    if (flag == word && !found->second.has_implicit && i + 1 < context.argc())
-      option.arguments.emplace_back(context.argv()[++i]);
+    OwnOption option{found->name, {word}};
+    if (found->value_follows && i + 1 < context.argc()) option.arguments.emplace_back(context.argv()[++i]);
     option.shared = is_shared_option(option, of_script);
     if (option.shared)
       split.slurm.insert(split.slurm.end(), option.arguments.begin(), option.arguments.end());

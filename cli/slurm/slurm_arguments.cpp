@@ -86,29 +86,6 @@ cxxopts::Options slurm_usage() {
 
 namespace {
 
-/// Whether `word` is an option of ours, and whether its value is the next word.
-struct Known {
-  bool ours = false;
-  bool value_follows = false;
-};
-Known look_up(const std::string& word) {
-  if (!word.starts_with("--")) {
-    const bool flag = word[1] == 'h';
-    return {std::string("NtApsoh").find(word[1]) != std::string::npos, !flag && word.size() == 2};
-  }
-  const std::string name = word.substr(2, word.find('=') - 2);
-  if (name == "submit" || name == "help" || name == "force" || name == "reload-recipe") return {true, false};
-  const bool separate = word.find('=') == std::string::npos;
-  if (name == "stage" || name == "stage-python") return {true, separate && name == "stage"};
-  for (const Setting& setting : slurm_settings())
-    if (is_option(setting) && slurm_option(setting) == name)
-      return {true, separate && setting.type != SettingType::boolean};
-  for (const char* known : {"set", "script", "print-runtime", "checkpoints", "on-restart", "start-from",
-                            "measure", "freeze", "python", "cpu-backend"})
-    if (name == known) return {true, separate};
-  return {false, separate};
-}
-
 /// Returns whether the argument `word`, followed by `next`, is --gpus-per-node TYPE:COUNT. The setting
 /// slurm.gpus_per_node is only a count, so this form must be passed on to sbatch.
 bool has_gpu_type(const std::string& word, const std::string& next) {
@@ -125,6 +102,7 @@ bool begins_script(const std::string& word, bool has_config) {
 }  // namespace
 
 SlurmArguments split_slurm_arguments(const std::vector<std::string>& arguments) {
+  const cxxopts::Options usage = slurm_usage();
   SlurmArguments words;
   bool value_of_sbatch = false, has_config = false;
   for (std::size_t i = 0; i < arguments.size(); ++i) {
@@ -146,11 +124,12 @@ SlurmArguments split_slurm_arguments(const std::vector<std::string>& arguments) 
       value_of_sbatch = false;
       continue;
     }
-    Known known = look_up(word);
-    if (has_gpu_type(word, i + 1 < arguments.size() ? arguments[i + 1] : "")) known.ours = false;
-    value_of_sbatch = !known.ours && word.find('=') == std::string::npos;
-    (known.ours ? words.ours : words.sbatch).push_back(known.ours ? word : launch::sbatch_quote(word));
-    if (known.value_follows && known.ours && i + 1 < arguments.size()) words.ours.push_back(arguments[++i]);
+    const auto option = find_option(usage, word);
+    const bool ours = option && option->name != "config" &&
+                      !has_gpu_type(word, i + 1 < arguments.size() ? arguments[i + 1] : "");
+    value_of_sbatch = !ours && word.find('=') == std::string::npos;
+    (ours ? words.ours : words.sbatch).push_back(ours ? word : launch::sbatch_quote(word));
+    if (ours && option->value_follows && i + 1 < arguments.size()) words.ours.push_back(arguments[++i]);
   }
   return words;
 }
