@@ -67,6 +67,13 @@ std::optional<cxxopts::ParseResult> parse_words(cxxopts::Options options, const 
   return std::nullopt;
 }
 
+std::optional<cxxopts::ParseResult> parse_arguments(cxxopts::Options options,
+                                                    std::vector<std::string> arguments) {
+  std::vector<char*> pointers;
+  for (std::string& argument : arguments) pointers.push_back(argument.data());
+  return parse_words(std::move(options), Context(static_cast<int>(pointers.size()), pointers.data()));
+}
+
 std::optional<TypedOption> find_option(const cxxopts::Options& usage, const std::string& word) {
   const std::string flag = word.substr(0, word.starts_with("--") ? word.find('=') : 2);
   for (const std::string& group : usage.groups())

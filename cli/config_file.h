@@ -14,6 +14,9 @@ namespace lockstep::cli {
 /// that do not fit.
 [[nodiscard]] std::optional<cxxopts::ParseResult> parse_words(cxxopts::Options options,
                                                               const Context& context);
+/// parse_words() for a command line that was taken apart; the first argument names the command.
+[[nodiscard]] std::optional<cxxopts::ParseResult> parse_arguments(cxxopts::Options options,
+                                                                  std::vector<std::string> arguments);
 
 /// An option as it is written on a command line.
 struct TypedOption {

@@ -80,14 +80,6 @@ cxxopts::Options script_run_usage() {
   return options;
 }
 
-std::optional<cxxopts::ParseResult> parse_run_options(std::vector<std::string> options) {
-  options.insert(options.begin(), "run");
-  std::vector<char*> argv;
-  argv.reserve(options.size());
-  for (std::string& word : options) argv.push_back(word.data());
-  return parse_words(script_run_usage(), Context(static_cast<int>(argv.size()), argv.data()));
-}
-
 /// Kubeflow passes torchrun its options as variables. Ignoring them would train independent copies.
 std::vector<std::string> with_torchrun_variables(std::vector<std::string> arguments) {
   if (read_launch().launcher != Launcher::none) return arguments;
@@ -212,9 +204,10 @@ ContainerNeeds container_needs(const cxxopts::ParseResult& words, const launch::
 }
 
 int run_script(Context& context) {
-  const launch::RunArguments given = launch::split_run_arguments(
+  launch::RunArguments given = launch::split_run_arguments(
       with_torchrun_variables({context.argv() + 1, context.argv() + context.argc()}));
-  const auto words = parse_run_options(given.options);
+  given.options.insert(given.options.begin(), "run");
+  const auto words = parse_arguments(script_run_usage(), given.options);
   if (!words) return 0;
   const launch::ScriptCommand command(given.command);
   std::optional<launch::RankRequest> request = script_ranks(*words, given);

@@ -1,7 +1,6 @@
 #include "cli/slurm/slurm_arguments.h"
 
 #include <algorithm>
-#include <utility>
 
 #include "cli/config_file.h"
 #include "launch/script/script_command.h"
@@ -132,13 +131,6 @@ SlurmArguments split_slurm_arguments(const std::vector<std::string>& arguments) 
     if (ours && option->value_follows && i + 1 < arguments.size()) words.ours.push_back(arguments[++i]);
   }
   return words;
-}
-
-std::optional<cxxopts::ParseResult> parse_arguments(cxxopts::Options options,
-                                                    std::vector<std::string> arguments) {
-  std::vector<char*> pointers;
-  for (std::string& argument : arguments) pointers.push_back(argument.data());
-  return parse_words(std::move(options), Context(static_cast<int>(pointers.size()), pointers.data()));
 }
 
 }  // namespace lockstep::cli

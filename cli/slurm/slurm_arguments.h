@@ -3,12 +3,10 @@
 #pragma once
 
 #include <cxxopts.hpp>
-#include <optional>
 #include <span>
 #include <string>
 #include <vector>
 
-#include "cli/command.h"
 #include "core/config/options.h"
 
 namespace lockstep::cli {
@@ -27,8 +25,5 @@ struct SlurmArguments {
 /// Separates Lockstep's arguments from sbatch's. A non-option argument after an sbatch option is its value.
 /// `--` begins a script's command line, unless more options follow it.
 [[nodiscard]] SlurmArguments split_slurm_arguments(const std::vector<std::string>& arguments);
-/// parse_words() for a command line that was taken apart; the first argument names the command.
-[[nodiscard]] std::optional<cxxopts::ParseResult> parse_arguments(cxxopts::Options options,
-                                                                  std::vector<std::string> arguments);
 
 }  // namespace lockstep::cli
