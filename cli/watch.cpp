@@ -107,15 +107,22 @@ class WatchedRun {
   double next_logs_s_ = 0;
 };
 
-/// Returns the last view.
-watch::RunView follow(WatchedRun& run, watch::RunView view, double interval_s) {
-  watch::FullScreen terminal;
-  for (; !watch::has_ended(view); view = run.view()) {
-    const watch::Display display = watch::current_display();
-    terminal.draw(watch::screen_of(view, display), display);
-    if (!terminal.wait(interval_s)) break;
+/// Prints the screen of what `read` returns. If `follows`, it first updates a full screen until that is over
+/// or the user quits.
+void show_state(const auto& read, const auto& is_over, const auto& screen_of, double interval_s,
+                bool follows) {
+  auto state = read();
+  if (follows && !is_over(state)) {
+    watch::FullScreen terminal;
+    for (; !is_over(state); state = read()) {
+      const watch::Display display = watch::current_display();
+      terminal.draw(screen_of(state, display), display);
+      if (!terminal.wait(interval_s)) break;
+    }
   }
-  return view;
+  watch::Display display = watch::current_display();
+  display.rows = 0;
+  std::fputs(watch::rendered(screen_of(state, display), display).c_str(), stdout);
 }
 
 /// Returns the directory of the sweep that `word` names, as a directory or as the ID of its job array; or
@@ -144,17 +151,11 @@ void watch_sweep(const std::string& sweep, std::int64_t total_steps, double inte
   const auto is_over = [](const watch::RunView& task) {  // a stopped task is usually requeued
     return task.state == watch::RunState::done || task.state == watch::RunState::failed;
   };
-  std::vector<watch::RunView> tasks = read_tasks();
-  if (follows && !std::ranges::all_of(tasks, is_over)) {
-    watch::FullScreen terminal;
-    for (; !std::ranges::all_of(tasks, is_over); tasks = read_tasks()) {
-      terminal.draw(watch::sweep_screen(sweep, tasks), watch::current_display());
-      if (!terminal.wait(interval_s)) break;
-    }
-  }
-  watch::Display display = watch::current_display();
-  display.rows = 0;
-  std::fputs(watch::rendered(watch::sweep_screen(sweep, tasks), display).c_str(), stdout);
+  const auto all_over = [&](const auto& tasks) { return std::ranges::all_of(tasks, is_over); };
+  const auto screen_of = [&](const auto& tasks, const watch::Display&) {
+    return watch::sweep_screen(sweep, tasks);
+  };
+  show_state(read_tasks, all_over, screen_of, interval_s, follows);
 }
 
 int run_watch(Context& context) {
@@ -174,11 +175,7 @@ int run_watch(Context& context) {
     return 0;
   }
   WatchedRun run(word, total_steps);
-  watch::RunView view = run.view();
-  if (follows && !watch::has_ended(view)) view = follow(run, view, interval_s);
-  watch::Display display = watch::current_display();
-  display.rows = 0;
-  std::fputs(watch::rendered(watch::screen_of(view, display), display).c_str(), stdout);
+  show_state([&] { return run.view(); }, watch::has_ended, watch::screen_of, interval_s, follows);
   return 0;
 }
 
