@@ -4,8 +4,6 @@
 
 #include <algorithm>
 #include <cstdlib>
-#include <filesystem>
-#include <fstream>
 #include <map>
 #include <nlohmann/json.hpp>
 #include <regex>
@@ -22,19 +20,12 @@
 #include "launch/script/script_command.h"
 #include "tools/scaling/launch/script_launch.h"
 #include "tools/scaling/script_study.h"
+#include "trainer/files/line_reader.h"
 #include "trainer/metric/target.h"
 
 namespace lockstep::cli {
 
 namespace {
-
-/// Empty for anything but a regular file: a config may be a pipe, which can be read only once.
-std::string regular_file_text(const std::string& file) {
-  std::error_code unknown;
-  if (!std::filesystem::is_regular_file(file, unknown)) return "";
-  std::ifstream in(file);
-  return {std::istreambuf_iterator<char>(in), {}};
-}
 
 /// Whether Python code provides the function model() of a net.py.
 bool provides_model(const std::string& code) {
@@ -126,7 +117,7 @@ int script_threads() {
 std::string compressor_hash(const Config& config) {
   const std::string name = config.untracked().part("compress", "own").text("class");
   if (name.empty()) return "";
-  return fmt::format("{:08x}", name_hash(regular_file_text(name.substr(0, name.rfind(':')))) >> 32);
+  return fmt::format("{:08x}", name_hash(trainer::read_small_file(name.substr(0, name.rfind(':')))) >> 32);
 }
 
 bool is_script_command(const std::vector<std::string>& words) {
@@ -134,7 +125,7 @@ bool is_script_command(const std::vector<std::string>& words) {
   const std::string& first = words.front();
   if (first.starts_with('-')) return first == "-m" || first == "--module";
   if (words.size() > 1) return true;
-  const std::string text = regular_file_text(first);
+  const std::string text = trainer::read_small_file(first);  // leaves a piped config unread
   if (first.ends_with(".py")) return !provides_model(text);
   return text.starts_with("#!") && text.find("python") < text.find('\n');
 }
@@ -163,7 +154,7 @@ scaling::Study plan_script_study(const ScaleRequest& request) {
   if (!request.as_jobs && words.count("container") == 0) command.require_file();
   const ScriptSettings settings = script_settings_of(words);
   const bool batch_is_known = settings.per_rank + settings.global > 0;
-  const std::string code = command.is_module() ? "" : regular_file_text(command.words().front());
+  const std::string code = command.is_module() ? "" : trainer::read_small_file(command.words().front());
   const scaling::ScriptStudy script{.command = command.words(),
                                     .settings = settings.loop,
                                     .python = path_word(words, "python"),

@@ -12,6 +12,7 @@
 #include "core/error.h"
 #include "core/system/input_file.h"
 #include "core/text.h"
+#include "trainer/files/line_reader.h"
 #include "trainer/files/run_file_names.h"
 
 namespace lockstep::launch {
@@ -21,9 +22,7 @@ namespace fs = std::filesystem;
 
 /// Returns the content of the file without trailing line breaks.
 std::string file_text(const fs::path& file) {
-  std::ostringstream content;
-  content << open_if_regular(file).rdbuf();
-  std::string text = content.str();
+  std::string text = trainer::read_small_file(file);
   text.erase(text.find_last_not_of('\n') + 1);
   return text;
 }

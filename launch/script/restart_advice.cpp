@@ -1,19 +1,16 @@
 #include "launch/script/restart_advice.h"
 
 #include <algorithm>
-#include <fstream>
 #include <sstream>
+
+#include "trainer/files/line_reader.h"
 
 namespace lockstep::launch {
 namespace {
 
 /// Empty unless it is a readable file.
 std::string python_text(const std::filesystem::path& file) {
-  std::error_code unknown;
-  if (!std::filesystem::is_regular_file(file, unknown) || file.extension() != ".py") return "";
-  std::ostringstream text;
-  text << std::ifstream(file).rdbuf();
-  return text.str();
+  return file.extension() == ".py" ? trainer::read_small_file(file) : "";
 }
 
 std::string module_file(std::string name) {

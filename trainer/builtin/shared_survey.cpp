@@ -7,10 +7,10 @@
 
 #include "core/random.h"
 #include "core/system/host_clock.h"
-#include "core/system/input_file.h"
 #include "core/system/log.h"
 #include "core/system/output.h"
 #include "data/schema/open_samples.h"
+#include "trainer/files/line_reader.h"
 #include "trainer/files/run_file_names.h"
 
 namespace lockstep::trainer {
@@ -23,11 +23,8 @@ using RecordsByPath = std::unordered_map<std::string, std::string>;
 
 /// Collective.
 RecordsByPath earlier_records(const std::string& resumed, comm::Control& control) {
-  std::string content;
-  if (control.rank() == 0 && !resumed.empty()) {
-    std::ifstream file = open_if_regular(resumed + "/" + kSurveyFile);
-    content.assign(std::istreambuf_iterator<char>(file), {});
-  }
+  const bool reads = control.rank() == 0 && !resumed.empty();
+  const std::string content = reads ? read_small_file(resumed + "/" + kSurveyFile) : "";
   std::vector<std::string> items = data::unpack_records(control.broadcast(content));
   RecordsByPath records;
   if (items.empty() || items.back() != kSurveyFormat) return records;

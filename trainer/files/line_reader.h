@@ -38,6 +38,7 @@ class LineReader {
 bool for_each_line(const std::string& path, const std::function<void(const TextLine&, std::size_t)>& use);
 
 /// The content of a file; empty unless it is a readable regular file of at most `most_bytes`.
-[[nodiscard]] std::string read_small_file(const std::string& path, std::size_t most_bytes);
+[[nodiscard]] std::string read_small_file(const std::string& path,
+                                          std::size_t most_bytes = std::string::npos);
 
 }  // namespace lockstep::trainer
