@@ -1,7 +1,8 @@
 // What --dry-run prints: operations with their FLOPs, parameters and bytes; memory; batches; buckets and what
 // their exchange costs.
+#include <spdlog/fmt/fmt.h>
+
 #include <algorithm>
-#include <cstdio>
 
 #include "comm/buckets.h"
 #include "comm/compress/own.h"
@@ -23,12 +24,6 @@ namespace lockstep::trainer {
 
 namespace {
 
-std::string format(const char* pattern, auto... values) {
-  char line[256];
-  std::snprintf(line, sizeof line, pattern, values...);
-  return line;
-}
-
 struct ModelPlan {
   data::ReadSummary read;
   models::ModuleSpec spec;
@@ -39,10 +34,10 @@ struct ModelPlan {
 };
 
 std::string compute_lines(const ModelProfile& model, std::int64_t microbatch) {
-  return format("compute      %.3f GFLOP forward, %.3f GFLOP backward per microbatch of %lld\n",
-                model.forward_flops * 1e-9, model.backward_flops * 1e-9, static_cast<long long>(microbatch)) +
-         format("per sample   %.5g FLOP forward and backward\n",
-                (model.forward_flops + model.backward_flops) / static_cast<double>(microbatch)) +
+  return fmt::format("compute      {:.3f} GFLOP forward, {:.3f} GFLOP backward per microbatch of {}\n",
+                     model.forward_flops * 1e-9, model.backward_flops * 1e-9, microbatch) +
+         fmt::format("per sample   {:.5g} FLOP forward and backward\n",
+                     (model.forward_flops + model.backward_flops) / static_cast<double>(microbatch)) +
          model.recomputed;
 }
 
@@ -65,22 +60,21 @@ std::string memory_lines(const ModelPlan& model, const Optimizer& optimizer, con
   const char* const prediction = rule.predicts ? "; the prediction repeats each optimizer update" : "";
   const double activations = model.profile.activation_bytes,
                weights = array + model.profile.other_weight_bytes;
-  return "memory per rank\n" + format("  weights      %s\n", memory_text(weights).c_str()) +
-         format("  gradients    %s (%d arrays)\n", memory_text(gradient_bytes).c_str(), gradient_arrays) +
-         format("  optimizer    %s", memory_text(optimizer_bytes).c_str()) +
+  return "memory per rank\n" + fmt::format("  weights      {}\n", memory_text(weights)) +
+         fmt::format("  gradients    {} ({} arrays)\n", memory_text(gradient_bytes), gradient_arrays) +
+         fmt::format("  optimizer    {}", memory_text(optimizer_bytes)) +
          (options.shard ? "; " + shards.text(optimizer.state_bytes_per_parameter()) : "") + "\n" +
-         (rule.delay > 0 ? format("  delay        %s (%lld arrays)%s\n", memory_text(delay_bytes).c_str(),
-                                  static_cast<long long>(rule.arrays), prediction)
+         (rule.delay > 0 ? fmt::format("  delay        {} ({} arrays){}\n", memory_text(delay_bytes),
+                                       rule.arrays, prediction)
                          : "") +
-         format("  activations  %s\n", memory_text(activations).c_str()) +
-         (image_bytes > 0
-              ? format("  images       %s\n", memory_text(static_cast<double>(image_bytes)).c_str())
-              : "") +
-         format("  total        %s\n", memory_text(weights + gradient_bytes + optimizer_bytes + delay_bytes +
-                                                   activations + static_cast<double>(image_bytes))
-                                           .c_str()) +
-         format("  checkpoint   %s more on rank 0 while a checkpoint is written\n",
-                memory_text(array + (train.real("ema") > 0 ? 4.0 * elements : 0) + optimizer_bytes).c_str());
+         fmt::format("  activations  {}\n", memory_text(activations)) +
+         (image_bytes > 0 ? fmt::format("  images       {}\n", memory_text(static_cast<double>(image_bytes)))
+                          : "") +
+         fmt::format("  total        {}\n",
+                     memory_text(weights + gradient_bytes + optimizer_bytes + delay_bytes + activations +
+                                 static_cast<double>(image_bytes))) +
+         fmt::format("  checkpoint   {} more on rank 0 while a checkpoint is written\n",
+                     memory_text(array + (train.real("ema") > 0 ? 4.0 * elements : 0) + optimizer_bytes));
 }
 
 std::string bucket_line(const WireCosts& wire, const comm::Bucket& bucket, int ranks, std::int64_t step) {
@@ -90,8 +84,7 @@ std::string bucket_line(const WireCosts& wire, const comm::Bucket& bucket, int r
   const comm::Cost cost = wire.shards().scatters()
                               ? wire.reduce_scatter(bucket)
                               : wire.schedule().stated_cost(0, ranks, bucket.range.count);
-  return sent + format(" in %lld messages, %lld rounds", static_cast<long long>(cost.messages),
-                       static_cast<long long>(cost.rounds));
+  return sent + fmt::format(" in {} messages, {} rounds", cost.messages, cost.rounds);
 }
 
 /// The mean over the last steps of the run: whole periods, after the uncompressed start.
@@ -103,9 +96,8 @@ std::string traffic_line(const WireCosts& wire, std::int64_t period, std::int64_
   double bytes = 0;
   for (std::int64_t step = steps - window; step < steps; ++step)
     bytes += static_cast<double>(wire.bytes_in(step));
-  return format("  traffic of rank 0: %s%.0f bytes per step, averaged over the last %lld steps\n",
-                wire.schedule().library() ? "about " : "", bytes / static_cast<double>(window),
-                static_cast<long long>(window));
+  return fmt::format("  traffic of rank 0: {}{:.0f} bytes per step, averaged over the last {} steps\n",
+                     wire.schedule().library() ? "about " : "", bytes / static_cast<double>(window), window);
 }
 
 std::string exchange_lines(const Config& config, const ModelPlan& model, Device device, const RunSite& site,
@@ -118,8 +110,8 @@ std::string exchange_lines(const Config& config, const ModelPlan& model, Device 
   const WireCosts wire(model.spec, dtype_named(config.section("train").text("gradients")), options, ranks,
                        run.all_reduce);
   const std::string& name = run.algorithm;
-  std::string lines = format("all-reduce algorithm %s over %d rank(s), %zu bucket(s)\n", name.c_str(), ranks,
-                             wire.buckets().size());
+  std::string lines = fmt::format("all-reduce algorithm {} over {} rank(s), {} bucket(s)\n", name, ranks,
+                                  wire.buckets().size());
   if (name == "auto")
     lines +=
         "  the algorithm and bucket size are autotuned when a run starts; these figures are for 'shared'\n";
@@ -128,16 +120,15 @@ std::string exchange_lines(const Config& config, const ModelPlan& model, Device 
   if (comm::uses_own_compressor(options.exchange.compression))
     return lines + "  the bytes of your own compressor are known only in a run\n";
   for (const comm::Bucket& bucket : wire.buckets()) {
-    lines += format("  bucket %d: parameter tensors %d to %d, %s", bucket.index, bucket.first_slot,
-                    bucket.last_slot - 1, memory_text(4.0 * static_cast<double>(bucket.range.count)).c_str());
+    lines += fmt::format("  bucket {}: parameter tensors {} to {}, {}", bucket.index, bucket.first_slot,
+                         bucket.last_slot - 1, memory_text(4.0 * static_cast<double>(bucket.range.count)));
     if (options.sync.traits.payload != SyncTraits::Payload::parameters)
       lines += bucket_line(wire, bucket, ranks, plan.steps - 1);
     lines += '\n';
   }
   if (const comm::Cost cost = wire.all_gather(); wire.shards().sharded())
-    lines += format("  updated parameters: rank 0 sends %s in %lld messages, %lld rounds\n",
-                    memory_text(4.0 * static_cast<double>(cost.elements)).c_str(),
-                    static_cast<long long>(cost.messages), static_cast<long long>(cost.rounds));
+    lines += fmt::format("  updated parameters: rank 0 sends {} in {} messages, {} rounds\n",
+                         memory_text(4.0 * static_cast<double>(cost.elements)), cost.messages, cost.rounds);
   return lines + traffic_line(wire, options.sync.period, plan.steps);
 }
 
@@ -206,14 +197,12 @@ std::string describe_plan(const Config& config, int ranks, bool one_node,
   const auto optimizer = make_optimizer(config, layout, trainable, device);
   const StepOptions step = step_options(config, plan, device, resumed.has_value());
   return config.resolved() + "\n" + model.profile.table + "\n" +
-         format("parameters   %lld\n", static_cast<long long>(model.spec.parameter_count())) +
+         fmt::format("parameters   {}\n", model.spec.parameter_count()) +
          compute_lines(model.profile, plan.microbatch) +
-         format(
-             "batch        %lld samples per step in %lld microbatches, %lld of them on rank 0; %lld steps, "
-             "%lld per epoch\n",
-             static_cast<long long>(plan.global), static_cast<long long>(plan.shard.per_step),
-             static_cast<long long>(plan.shard.count), static_cast<long long>(plan.steps),
-             static_cast<long long>(plan.steps_per_epoch)) +
+         fmt::format(
+             "batch        {} samples per step in {} microbatches, {} of them on rank 0; {} steps, "
+             "{} per epoch\n",
+             plan.global, plan.shard.per_step, plan.shard.count, plan.steps, plan.steps_per_epoch) +
          std::accumulate(model.read.lines.begin(), model.read.lines.end(), std::string(),
                          [](const std::string& all, const std::string& line) { return all + line + "\n"; }) +
          memory_lines(model, *optimizer, config.section("train"), step) +
