@@ -18,10 +18,7 @@ constexpr Setting kStepSettings[] = {
     {"factor", SettingType::real, "0.1", "factor that multiplies the learning rate at each milestone (gamma)",
      "(0,1]"},
 };
-constexpr Setting kCosineSettings[] = {
-    {"final", SettingType::real, "0", "final learning rate as a fraction of the peak", "[0,1]"},
-};
-constexpr Setting kLinearSettings[] = {
+constexpr Setting kDecaySettings[] = {
     {"final", SettingType::real, "0", "final learning rate as a fraction of the peak", "[0,1]"},
 };
 constexpr Setting kWsdSettings[] = {
@@ -45,10 +42,9 @@ constexpr Setting kRateSettings[] = {
      "[1,inf)"},
 };
 
-class Constant final : public RateShape {
- public:
-  [[nodiscard]] double factor(std::int64_t, std::int64_t) const override { return 1; }
-};
+RateShape constant_shape(const Options& /*options*/) {
+  return [](std::int64_t, std::int64_t) { return 1.0; };
+}
 
 /// That part of the steps. 0.55 * 100 is a little above 55 in doubles, but 55 is meant.
 double schedule_fraction(double part, std::int64_t steps) {
@@ -57,77 +53,58 @@ double schedule_fraction(double part, std::int64_t steps) {
   return std::abs(product - whole) < kRounding ? whole : product;
 }
 
-class Steps final : public RateShape {
- public:
-  explicit Steps(const Options& options) : at_(options.reals("at")), factor_(options.real("factor")) {}
-  [[nodiscard]] double factor(std::int64_t step, std::int64_t steps) const override {
-    const auto dropped = std::count_if(at_.begin(), at_.end(), [&](double part) {
-      return static_cast<double>(step) >= schedule_fraction(part, steps);
-    });
-    return std::pow(factor_, static_cast<double>(dropped));
-  }
-
- private:
-  std::vector<double> at_;
-  double factor_;
-};
+RateShape step_shape(const Options& options) {
+  return [at = options.reals("at"), factor = options.real("factor")](std::int64_t step, std::int64_t steps) {
+    const auto dropped = std::ranges::count_if(
+        at, [&](double part) { return static_cast<double>(step) >= schedule_fraction(part, steps); });
+    return std::pow(factor, static_cast<double>(dropped));
+  };
+}
 
 /// Where training is between warm-up and the last step, in [0, 1].
 double progress(std::int64_t step, std::int64_t steps) {
   return steps <= 0 ? 1.0 : std::clamp(static_cast<double>(step) / static_cast<double>(steps), 0.0, 1.0);
 }
 
-class Cosine final : public RateShape {
- public:
-  explicit Cosine(const Options& options) : final_(options.real("final")) {}
-  [[nodiscard]] double factor(std::int64_t step, std::int64_t steps) const override {
-    return final_ + (1 - final_) * 0.5 * (1 + std::cos(std::numbers::pi * progress(step, steps)));
-  }
+RateShape cosine_shape(const Options& options) {
+  return [last = options.real("final")](std::int64_t step, std::int64_t steps) {
+    return last + (1 - last) * 0.5 * (1 + std::cos(std::numbers::pi * progress(step, steps)));
+  };
+}
 
- private:
-  double final_;
-};
-
-class Linear final : public RateShape {
- public:
-  explicit Linear(const Options& options) : final_(options.real("final")) {}
-  [[nodiscard]] double factor(std::int64_t step, std::int64_t steps) const override {
-    return 1 + (final_ - 1) * progress(step, steps);
-  }
-
- private:
-  double final_;
-};
+RateShape linear_shape(const Options& options) {
+  return [last = options.real("final")](std::int64_t step, std::int64_t steps) {
+    return 1 + (last - 1) * progress(step, steps);
+  };
+}
 
 /// The peak, then a straight line.
-class WarmupStableDecay final : public RateShape {
- public:
-  explicit WarmupStableDecay(const Options& options)
-      : decay_(options.real("decay")), final_(options.real("final")) {}
-  [[nodiscard]] double factor(std::int64_t step, std::int64_t steps) const override {
-    const double fallen = (progress(step, steps) - (1 - decay_)) / decay_;
-    return 1 + (final_ - 1) * std::max(0.0, fallen);
-  }
+RateShape wsd_shape(const Options& options) {
+  return
+      [decay = options.real("decay"), last = options.real("final")](std::int64_t step, std::int64_t steps) {
+        const double fallen = (progress(step, steps) - (1 - decay)) / decay;
+        return 1 + (last - 1) * std::max(0.0, fallen);
+      };
+}
 
- private:
-  double decay_, final_;
-};
+template <RateShape (*kShape)(const Options&)>
+std::unique_ptr<RateShape> make_shape(const Options& options) {
+  return std::make_unique<RateShape>(kShape(options));
+}
 
-using Row = Registry<RateShape>::Row;
-const Row kShapeRows[] = {
-    {"constant", "constant learning rate after warm-up", {}, Registry<RateShape>::construct<Constant>},
+const Registry<RateShape>::Row kShapeRows[] = {
+    {"constant", "constant learning rate after warm-up", {}, make_shape<constant_shape>},
     {"step", "multiply the learning rate by a factor at given milestones (MultiStepLR)", kStepSettings,
-     Registry<RateShape>::construct<Steps>},
-    {"cosine", "cosine annealing to the final learning rate (Loshchilov & Hutter, 2017)", kCosineSettings,
-     Registry<RateShape>::construct<Cosine>},
-    {"linear", "linear decay to the final learning rate", kLinearSettings,
-     Registry<RateShape>::construct<Linear>},
+     make_shape<step_shape>},
+    {"cosine", "cosine annealing to the final learning rate (Loshchilov & Hutter, 2017)", kDecaySettings,
+     make_shape<cosine_shape>},
+    {"linear", "linear decay to the final learning rate", kDecaySettings, make_shape<linear_shape>},
     {"wsd", "warmup-stable-decay (trapezoidal): constant learning rate, then linear decay at the end",
-     kWsdSettings, Registry<RateShape>::construct<WarmupStableDecay>},
+     kWsdSettings, make_shape<wsd_shape>},
     {"plateau",
      "reduce the learning rate when the metric of eval.best stops improving (ReduceLROnPlateau); evaluates "
      "after every epoch unless an interval is set",
-     plateau_settings(), Registry<RateShape>::construct<Constant>},
+     plateau_settings(), make_shape<constant_shape>},
 };
 
 double scaled(const Options& settings, std::int64_t global_batch) {
@@ -170,7 +147,7 @@ float RateSchedule::at(std::int64_t step) const {
     const double way = static_cast<double>(step + 1) / static_cast<double>(warmup_);
     return static_cast<float>(peak_ * (start_factor_ + (1 - start_factor_) * way));
   }
-  return static_cast<float>(peak_ * shape_->factor(step - warmup_, steps_ - warmup_));
+  return static_cast<float>(peak_ * (*shape_)(step - warmup_, steps_ - warmup_));
 }
 
 RateSchedule make_rate(const Config& config, std::int64_t global_batch, std::int64_t steps) {

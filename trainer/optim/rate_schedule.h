@@ -4,6 +4,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <string>
 
@@ -12,13 +13,8 @@
 
 namespace lockstep::trainer {
 
-/// The shape after warm-up: a factor of the peak.
-class RateShape {
- public:
-  virtual ~RateShape() = default;
-  /// `step` steps of `steps` after warm-up are done.
-  [[nodiscard]] virtual double factor(std::int64_t step, std::int64_t steps) const = 0;
-};
+/// The shape after warm-up: the factor of the peak when `step` of the `steps` after warm-up are done.
+using RateShape = std::function<double(std::int64_t step, std::int64_t steps)>;
 
 /// constant, step, cosine, linear, wsd, and plateau, which is constant here (plateau.h).
 [[nodiscard]] const Registry<RateShape>& rate_shapes();
