@@ -2,6 +2,8 @@
 
 #include <cstddef>
 
+#include "trainer/metric/top_classes.h"
+
 namespace lockstep::trainer {
 
 Confusion::Confusion(const Judged& samples) {
@@ -16,19 +18,11 @@ void Confusion::add(const Evaluated& batch) {
   const auto* labels = static_cast<const std::int32_t*>(batch.target);
   for (std::size_t row = 0; row < static_cast<std::size_t>(batch.rows); ++row) {
     const auto scores = batch.prediction.subspan(row * classes_ * points, classes_ * points);
-    best_.assign(scores.begin(), scores.begin() + static_cast<std::ptrdiff_t>(points));
-    said_.assign(points, 0);
-    for (std::size_t each = 1; each < classes_; ++each)
-      for (std::size_t point = 0; point < points; ++point) {
-        const float score = scores[each * points + point];
-        if (!(score > best_[point])) continue;
-        best_[point] = score;
-        said_[point] = each;
-      }
+    const std::vector<std::int32_t> predicted = best_classes(scores, points);
     for (std::size_t point = 0; point < points; ++point) {
       const std::int32_t label = labels[row * points + point];
       if (label != batch.ignore_index)
-        counts_[static_cast<std::size_t>(label) * classes_ + said_[point]] += 1;
+        counts_[static_cast<std::size_t>(label) * classes_ + static_cast<std::size_t>(predicted[point])] += 1;
     }
   }
 }

@@ -24,8 +24,6 @@ class Confusion {
  private:
   std::size_t classes_ = 0;
   std::vector<double> counts_;
-  std::vector<float> best_;        ///< largest logit so far, per pixel of one sample
-  std::vector<std::size_t> said_;  ///< the class of that logit
 };
 
 }  // namespace lockstep::trainer

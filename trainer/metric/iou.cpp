@@ -4,6 +4,7 @@
 #include <cstddef>
 
 #include "trainer/metric/rows.h"
+#include "trainer/metric/top_classes.h"
 
 namespace lockstep::trainer {
 
@@ -16,16 +17,17 @@ class Iou final : public Metric {
   }
   void add(const Evaluated& batch) override {
     losses_.add(batch);
-    const std::int64_t classes = batch.prediction_shape[1];
-    const std::int64_t pixels = batch.prediction_shape.count() / batch.prediction_shape[0] / classes;
-    both_.resize(static_cast<std::size_t>(classes));
-    either_.resize(static_cast<std::size_t>(classes));
-    const auto* labels = static_cast<const std::int32_t*>(batch.target);
-    for (std::int64_t row = 0; row < batch.rows; ++row) {
-      for (std::int64_t pixel = 0; pixel < pixels; ++pixel) {
-        const std::int32_t label = labels[row * pixels + pixel];
-        if (label != batch.ignore_index)
-          count(static_cast<std::size_t>(label), argmax(batch, row * classes * pixels + pixel, pixels));
+    const auto classes = static_cast<std::size_t>(batch.prediction_shape[1]);
+    const auto scores = static_cast<std::size_t>(batch.prediction_shape.count() / batch.prediction_shape[0]);
+    both_.resize(classes);
+    either_.resize(classes);
+    const auto* label = static_cast<const std::int32_t*>(batch.target);
+    for (std::size_t row = 0; row < static_cast<std::size_t>(batch.rows); ++row) {
+      for (const std::int32_t predicted :
+           best_classes(batch.prediction.subspan(row * scores, scores), scores / classes)) {
+        if (*label != batch.ignore_index)
+          count(static_cast<std::size_t>(*label), static_cast<std::size_t>(predicted));
+        ++label;
       }
     }
   }
@@ -53,16 +55,6 @@ class Iou final : public Metric {
   [[nodiscard]] bool larger_is_better() const noexcept override { return true; }
 
  private:
-  [[nodiscard]] std::size_t argmax(const Evaluated& batch, std::int64_t first, std::int64_t stride) const {
-    std::size_t best = 0;
-    for (std::size_t c = 1; c < both_.size(); ++c) {
-      const auto at = [&](std::size_t k) {
-        return batch.prediction[static_cast<std::size_t>(first + static_cast<std::int64_t>(k) * stride)];
-      };
-      if (at(c) > at(best)) best = c;
-    }
-    return best;
-  }
   void count(std::size_t label, std::size_t predicted) {
     pixels_ += 1;
     either_[label] += 1;

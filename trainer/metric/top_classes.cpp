@@ -18,11 +18,11 @@ std::vector<std::size_t> top_classes(std::span<const float> probabilities, std::
 
 std::vector<std::int32_t> best_classes(std::span<const float> probabilities, std::size_t points) {
   std::vector<std::int32_t> best(points, 0);
-  for (std::size_t i = points; i < probabilities.size(); ++i) {
-    std::int32_t& so_far = best[i % points];
-    if (probabilities[i] > probabilities[static_cast<std::size_t>(so_far) * points + i % points])
-      so_far = static_cast<std::int32_t>(i / points);
-  }
+  for (std::size_t label = 1; label < probabilities.size() / points; ++label)
+    for (std::size_t point = 0; point < points; ++point)
+      if (probabilities[label * points + point] >
+          probabilities[static_cast<std::size_t>(best[point]) * points + point])
+        best[point] = static_cast<std::int32_t>(label);
   return best;
 }
 
