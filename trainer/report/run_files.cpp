@@ -158,18 +158,9 @@ std::map<std::string, std::string> read_settings(const std::string& directory) {
   return settings_in(read_small_file(directory + "/" + kConfigFile, kMaxConfigBytes));
 }
 
-static RunSummary summary_when_done(const std::string& directory) {
+RunSummary summary_when_done(const std::string& directory) {
   const RunSummary summary = read_summary(directory).value_or(RunSummary());
   return summary.status == "done" ? summary : RunSummary();
-}
-
-std::int64_t done_after(const std::string& directory) { return summary_when_done(directory).steps; }
-
-std::int64_t samples_when_done(const std::string& directory) { return summary_when_done(directory).samples; }
-
-std::string reached_by(const std::string& directory) {
-  const auto target = summary_when_done(directory).target;
-  return target && target->reached ? target->until : "";
 }
 
 }  // namespace lockstep::trainer

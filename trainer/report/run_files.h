@@ -112,6 +112,8 @@ void list_fields(JsonFields& field, RunEvent& self);
 
 /// Empty if the run has no summary.
 [[nodiscard]] std::optional<RunSummary> read_summary(const std::string& directory);
+/// The summary if the run is done, and otherwise an empty one, whose steps and samples are -1.
+[[nodiscard]] RunSummary summary_when_done(const std::string& directory);
 /// The status is empty if there is no such file.
 [[nodiscard]] RunOutcome read_outcome(const std::string& directory, const std::string& file = kOutcomeFile);
 /// Calls `use` for each line of metrics.jsonl, or only for those whose event is `only`, which is much faster.

@@ -111,13 +111,6 @@ class RunLog {
 /// Every other rank: says nothing.
 [[nodiscard]] std::unique_ptr<RunLog> make_silent_log();
 
-/// After how many steps the run in `directory` was done, by its summary; -1: it is not done.
-[[nodiscard]] std::int64_t done_after(const std::string& directory);
-/// How many samples it had seen by then; -1: it is not done, or its summary does not tell.
-[[nodiscard]] std::int64_t samples_when_done(const std::string& directory);
-/// The target (TargetEnd::text) that it has reached, by its summary; empty: none.
-[[nodiscard]] std::string reached_by(const std::string& directory);
-
 /// Whether `directory` has results that only a resumed run may change.
 [[nodiscard]] bool holds_run(const std::string& directory);
 

@@ -13,6 +13,7 @@
 #include "trainer/metric/evaluate.h"
 #include "trainer/metric/target.h"
 #include "trainer/optim/rate_schedule.h"
+#include "trainer/report/run_files.h"
 #include "trainer/run/state_kinds.h"
 #include "trainer/run/step_engine.h"
 #include "trainer/setup/resume_policy.h"
@@ -110,19 +111,20 @@ std::string samples_text(const Checkpoint& checkpoint, std::int64_t samples) {
 }
 
 std::string unseen_text(const Config& config, const std::string& run_directory, const BatchPlan& plan) {
-  const std::int64_t seen = samples_when_done(run_directory), wanted = plan.steps * plan.global;
+  const RunSummary summary = summary_when_done(run_directory);
+  const std::int64_t seen = summary.samples, wanted = plan.steps * plan.global;
   if (config.section("train").real("epochs") <= 0 || seen < 0 || seen >= wanted) return "";
   const std::int64_t left = (wanted - seen + plan.global - 1) / plan.global;
   return fmt::format(
       "the run trained on {} of {} samples: earlier steps used a global batch below {}, but epochs are "
       "counted at the current size; to train on the rest, resume with --set train.epochs=0 --set "
       "train.steps={}",
-      seen, wanted, plan.global, done_after(run_directory) + left);
+      seen, wanted, plan.global, summary.steps + left);
 }
 
 std::string longer_text(const Config& config, const std::string& run_directory, const BatchPlan& plan,
                         std::int64_t done) {
-  if (done_after(run_directory) != done || plan.steps <= done) return "";
+  if (summary_when_done(run_directory).steps != done || plan.steps <= done) return "";
   const double next = make_rate(config, plan.global, plan.steps).at(done);
   const std::optional<double> last = last_rate(config, run_directory, plan.global, done);
   return fmt::format(

@@ -14,6 +14,7 @@
 #include "trainer/files/rescue_token.h"
 #include "trainer/files/run_file_names.h"
 #include "trainer/metric/target.h"
+#include "trainer/report/run_files.h"
 #include "trainer/report/sinks.h"
 #include "trainer/run/diagnose.h"
 #include "trainer/run/outcome_file.h"
@@ -143,8 +144,10 @@ std::int64_t TrainingJob::finished_after(const RunContext& run) const {
   const BatchPlan& plan = run.plan;
   const bool own_batches = run.workload->training_data().spec().own_batch > 0;
   const std::string target = Target(config).text();
-  const std::int64_t done = done_after(directory());
-  const bool reached = !target.empty() && reached_by(directory()) == target;
+  const RunSummary summary = summary_when_done(directory());
+  const std::int64_t done = summary.steps;
+  const bool reached =
+      !target.empty() && summary.target && summary.target->reached && summary.target->until == target;
   if (done < 0 || (done < plan.steps && !reached)) return -1;
   write_outcome(directory(), {.end = {.status = "done"}}, {});
   if (options_.quiet) return done;

@@ -39,8 +39,10 @@ TEST(RunFiles, the_reader_returns_what_the_log_wrote) {
   EXPECT_EQ(summary.final_train_loss, INFINITY);
   EXPECT_EQ(summary.eval, (NamedValues{{"accuracy", 0.75}}));
   EXPECT_EQ(summary.target.value().run_s, 2);
-  EXPECT_EQ(samples_when_done(scratch.path()), 12);
-  EXPECT_EQ(reached_by(scratch.path()), "accuracy 0.7");
+  const RunSummary done = summary_when_done(scratch.path());
+  EXPECT_EQ(done.samples, 12);
+  EXPECT_TRUE(done.target.value().reached);
+  EXPECT_EQ(done.target.value().until, "accuracy 0.7");
   EXPECT_EQ(read_save_seconds(scratch.path()), std::vector<double>{2.5});
   std::string events;
   read_events(scratch.path(), [&](const RunEvent& line) { events += line.event + " "; });
