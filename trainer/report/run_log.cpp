@@ -22,7 +22,6 @@
 #include "trainer/report/log_lines.h"
 #include "trainer/report/progress.h"
 #include "trainer/report/progress_line.h"
-#include "trainer/report/sinks.h"
 #include "trainer/report/step_statistics.h"
 #include "trainer/report/terminal.h"
 
@@ -289,12 +288,8 @@ class TerminalLog final : public RunLog {
 
 }  // namespace
 
-std::unique_ptr<RunLog> make_run_log(const std::string& directory, std::int64_t log_every) {
-  return std::make_unique<TerminalLog>(directory, log_every, /*quiet=*/false);
-}
-
-std::unique_ptr<RunLog> make_file_log(const std::string& directory, std::int64_t log_every) {
-  return std::make_unique<TerminalLog>(directory, log_every, /*quiet=*/true);
+std::unique_ptr<RunLog> make_run_log(const std::string& directory, std::int64_t log_every, bool quiet) {
+  return std::make_unique<TerminalLog>(directory, log_every, quiet);
 }
 
 }  // namespace lockstep::trainer

@@ -106,8 +106,9 @@ class RunLog {
 };
 
 /// Rank 0 of a run; `log_every` steps between lines. `directory` exists. A resumed run appends to
-/// metrics.jsonl after dropping lines of steps that will be repeated.
-[[nodiscard]] std::unique_ptr<RunLog> make_run_log(const std::string& directory, std::int64_t log_every);
+/// metrics.jsonl after dropping lines of steps that will be repeated. A `quiet` log prints nothing.
+[[nodiscard]] std::unique_ptr<RunLog> make_run_log(const std::string& directory, std::int64_t log_every,
+                                                   bool quiet = false);
 /// Every other rank: says nothing.
 [[nodiscard]] std::unique_ptr<RunLog> make_silent_log();
 

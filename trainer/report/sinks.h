@@ -32,7 +32,4 @@ extern const SinkRegistry::Row kTensorboard, kMlperf;
                                                  const std::vector<std::string>& names,
                                                  const SinkContext& place);
 
-/// Like make_run_log(), but writes only to the run directory.
-[[nodiscard]] std::unique_ptr<RunLog> make_file_log(const std::string& directory, std::int64_t log_every);
-
 }  // namespace lockstep::trainer

@@ -167,8 +167,7 @@ std::unique_ptr<RunLog> TrainingJob::open_log(const Config& config, int rank,
   if (rank != 0) return make_silent_log();
   const Options settings = config.section("run");
   const std::int64_t every = settings.integer("log_every");
-  return with_sinks(options_.quiet ? make_file_log(directory(), every) : make_run_log(directory(), every),
-                    settings.texts("sinks"),
+  return with_sinks(make_run_log(directory(), every, options_.quiet), settings.texts("sinks"),
                     {.directory = directory(), .log_every = every, .data_opened = data_opened});
 }
 

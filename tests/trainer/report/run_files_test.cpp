@@ -7,14 +7,13 @@
 #include <fstream>
 
 #include "tests/support/scratch_directory.h"
-#include "trainer/report/sinks.h"
 
 namespace lockstep::trainer::run_files_test {
 namespace {
 
 TEST(RunFiles, the_reader_returns_what_the_log_wrote) {
   const ScratchDirectory scratch;
-  const auto log = make_file_log(scratch.path(), 1);
+  const auto log = make_run_log(scratch.path(), 1, /*quiet=*/true);
   log->start({.model = "mlp",
               .data = "a, b.h5",
               .device = "cuda",
