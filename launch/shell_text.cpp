@@ -4,6 +4,8 @@
 
 #include <algorithm>
 #include <cctype>
+#include <iomanip>
+#include <sstream>
 
 #include "core/error.h"
 #include "core/excerpt.h"
@@ -64,9 +66,7 @@ std::string sbatch_quote(const std::string& text) {
   if (text.find('\n') != std::string::npos)
     throw Error(Fault::config, "Slurm options cannot contain a line break: '" + excerpt(text) + "'",
                 "write it on one line");
-  std::string word = "\"";
-  for (const char c : text) word += (c == '"' || c == '\\' ? "\\" : "") + std::string(1, c);
-  return word + '"';
+  return (std::ostringstream() << std::quoted(text)).str();
 }
 
 std::vector<std::string> split_at_blanks(const std::string& text, const std::string& option) {

@@ -2,7 +2,9 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <filesystem>
+#include <iomanip>
 #include <optional>
+#include <sstream>
 #include <string_view>
 
 #include "core/error.h"
@@ -58,12 +60,7 @@ std::optional<Foreign> recognise(std::string_view start) {
 
 /// As Python writes a text.
 std::string python_quoted(const std::string& text) {
-  std::string result = "\"";
-  for (const char each : text) {
-    if (each == '"' || each == '\\') result += '\\';
-    result += each;
-  }
-  return result + "\"";
+  return (std::ostringstream() << std::quoted(text)).str();
 }
 
 }  // namespace
