@@ -150,11 +150,9 @@ void restore_links(const fs::path& directory) {
     LinkUpdate(directory, name, step).commit();
   }
   std::error_code ignored;
-  for (const fs::directory_entry& entry : fs::directory_iterator(directory, ignored)) {
-    const std::string name = entry.path().filename().string();
-    if (name.starts_with(kReplacedPrefix) && is_intact(entry.path()))  // fails if the replacement exists
-      fs::rename(entry.path(), directory / name.substr(kReplacedPrefix.size()), ignored);
-  }
+  for (const fs::path& entry : directory_entries(directory, kReplacedPrefix))
+    if (is_intact(entry))  // fails if the replacement exists
+      fs::rename(entry, directory / entry.filename().string().substr(kReplacedPrefix.size()), ignored);
 }
 
 void prune(const fs::path& directory, const KeepRule& keep, std::int64_t saved) {

@@ -10,6 +10,7 @@
 #include <system_error>
 
 #include "core/system/host_name.h"
+#include "core/system/input_file.h"
 
 namespace lockstep::trainer {
 
@@ -54,14 +55,11 @@ void remove_atomically(const fs::path& path) {
 }
 
 void remove_partial_checkpoints(const fs::path& own) {
-  std::error_code missing, ignored;
+  std::error_code missing;
   const fs::file_time_type created = fs::last_write_time(own, missing);
   const fs::file_time_type limit = (missing ? fs::file_time_type::clock::now() : created) - kAbandonedAfter;
-  for (const fs::directory_entry& entry : fs::directory_iterator(own.parent_path(), ignored)) {
-    const std::string name = entry.path().filename().string();
-    if (name.starts_with(kPartialPrefix) && (owner_has_ended(name) || unchanged_since(entry.path(), limit)))
-      remove_atomically(entry.path());
-  }
+  for (const fs::path& entry : directory_entries(own.parent_path(), kPartialPrefix))
+    if (owner_has_ended(entry.filename()) || unchanged_since(entry, limit)) remove_atomically(entry);
 }
 
 }  // namespace lockstep::trainer

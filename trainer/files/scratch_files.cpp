@@ -18,6 +18,7 @@
 
 #include "core/device/memory.h"
 #include "core/system/host_name.h"
+#include "core/system/input_file.h"
 #include "core/system/memory_gauge.h"
 
 namespace lockstep::trainer {
@@ -43,14 +44,12 @@ int lock_folder(const std::string& folder) {
 /// Removes what killed runs of this node left.
 void sweep(const std::string& place) {
   std::error_code ignored;
-  for (const auto& entry : fs::directory_iterator(place, ignored)) {
-    if (!entry.path().filename().string().starts_with(folder_prefix())) continue;
+  for (const fs::path& folder : directory_entries(place, folder_prefix())) {
     struct stat found {};
-    if (::stat(entry.path().c_str(), &found) != 0 || std::time(nullptr) - found.st_mtime < kSettled_s)
-      continue;
-    const int lock = lock_folder(entry.path().string());
+    if (::stat(folder.c_str(), &found) != 0 || std::time(nullptr) - found.st_mtime < kSettled_s) continue;
+    const int lock = lock_folder(folder.string());
     if (lock < 0) continue;
-    fs::remove_all(entry.path(), ignored);
+    fs::remove_all(folder, ignored);
     ::close(lock);
   }
 }
