@@ -9,6 +9,7 @@
 #include "data/import/tools.h"
 #include "data/io/partial_file.h"
 #include "trainer/setup/config_change.h"
+#include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {
 
@@ -105,9 +106,7 @@ std::string generate_missing_data(const Config& config, comm::World& world) {
   if (!made.empty())
     made += ": synthetic data, because the file was missing and " + settings.where("generate") + " is set";
   // The others look for the file only now: a network file system remembers for a while what was missing.
-  comm::Control(comm::make_collectives(world.transport(config.section("run").real("deadline_s")),
-                                       comm::schedules().create("recursive_doubling", Options())))
-      .barrier();
+  comm::Control(host_collectives(config, world)).barrier();
   return made;
 }
 

@@ -11,6 +11,7 @@
 #include "core/random.h"
 #include "core/system/gpu_inventory.h"
 #include "core/system/log.h"
+#include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {
 
@@ -142,8 +143,7 @@ Device device_of(const Config& config, comm::World& world) {
     log::warn("running on CPUs. {}\n  hint: {}", unused->what(), unused->hint());
   const bool others_may_have_cuda = is_built(DeviceKind::cuda) || cuda_obstacle().has_value();
   if (world.size() == 1 || !others_may_have_cuda || !may_use_gpu(config)) return device;
-  comm::Control control(comm::make_collectives(world.transport(config.section("run").real("deadline_s")),
-                                               comm::schedules().create("recursive_doubling", Options())));
+  comm::Control control(host_collectives(config, world));
   refuse_sharing(world.host(), backend_of(device).identity(device),
                  device.kind == DeviceKind::cuda && device_settings(config, device).boolean("share"),
                  control);
