@@ -17,6 +17,7 @@
 #include "core/error.h"
 #include "core/system/command_output.h"
 #include "core/system/exit_codes.h"
+#include "core/system/host_clock.h"
 #include "core/system/signals.h"
 #include "launch/ranks/job_status.h"
 #include "launch/ranks/launcher_process.h"
@@ -31,10 +32,6 @@ constexpr double kRemoteOutput_s = 1;  // for an error message that is still in 
 constexpr double kLauncherExit_s = 5;
 constexpr double kScancel_s = 10;
 constexpr int kPollEvery_ms = 100;
-
-double monotonic_s() {
-  return std::chrono::duration<double>(std::chrono::steady_clock::now().time_since_epoch()).count();
-}
 
 /// SIGHUP stays ignored under nohup.
 std::vector<int> supervised_signals() {
@@ -76,7 +73,7 @@ class Supervisor {
   Supervisor& operator=(const Supervisor&) = delete;
 
   LaunchEnd run() {
-    while ((!launcher_.exit_code() || !wrappers_.empty()) && monotonic_s() < give_up_at_s_) {
+    while ((!launcher_.exit_code() || !wrappers_.empty()) && now_s() < give_up_at_s_) {
       wait_for_event();
       while (const int number = signals_.next()) on_signal(number);
       for (Wrapper& wrapper : wrappers_) read_wrapper(wrapper);
@@ -85,7 +82,7 @@ class Supervisor {
       if (status_.all_started())
         for (const int number : std::exchange(undelivered_, {})) deliver(number);
       const bool complete = status_.all_ended() && attached_ > 0;  // attached wrappers wait for the end
-      if (complete || monotonic_s() >= end_at_s_ || launcher_.exit_code()) end_job();
+      if (complete || now_s() >= end_at_s_ || launcher_.exit_code()) end_job();
     }
     while (read_launcher()) continue;
     return {exit_code(), was_signalled_};
@@ -152,8 +149,7 @@ class Supervisor {
     if (const std::string message = status_.add(report); !message.empty())
       write_fully(STDERR_FILENO, "\nlockstep: " + message + cause_of_kill(report) + "\n");
     if (const auto patience_s = status_.patience_s())
-      end_at_s_ =
-          std::min(end_at_s_, monotonic_s() + *patience_s + (has_remote_ranks_ ? kRemoteOutput_s : 0));
+      end_at_s_ = std::min(end_at_s_, now_s() + *patience_s + (has_remote_ranks_ ? kRemoteOutput_s : 0));
   }
 
   [[nodiscard]] std::string cause_of_kill(const RankReport& report) const {
@@ -207,7 +203,7 @@ class Supervisor {
     muted_ = !ended_by_itself;
     for (const Wrapper& wrapper : wrappers_) ::shutdown(wrapper.socket, SHUT_WR);
     if (launch_.is_srun) launcher_.signal(SIGTERM);
-    give_up_at_s_ = monotonic_s() + kLauncherExit_s;
+    give_up_at_s_ = now_s() + kLauncherExit_s;
   }
 
   int exit_code() {
