@@ -31,11 +31,8 @@ std::vector<float> numbers_at(const void* data, Dtype dtype, std::int64_t row, s
     return {values, values + count};
   }
   if (dtype != Dtype::i32) return {};
-  std::vector<float> values(count);
-  std::transform(static_cast<const std::int32_t*>(data) + first,
-                 static_cast<const std::int32_t*>(data) + first + count, values.begin(),
-                 [](std::int32_t value) { return static_cast<float>(value); });
-  return values;
+  const auto* labels = static_cast<const std::int32_t*>(data) + first;
+  return {labels, labels + count};
 }
 
 /// Over the rows that count; none where no row does.
