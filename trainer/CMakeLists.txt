@@ -121,7 +121,6 @@ lockstep_library(
           setup/input_paths.cpp
           setup/parts.cpp
           setup/placement.cpp
-          setup/presets.cpp
           setup/replay.cpp
           setup/resume_policy.cpp
           setup/all_reduce_plan.cpp

@@ -15,7 +15,6 @@
 #include "trainer/optim/rate_schedule.h"
 #include "trainer/report/sinks.h"
 #include "trainer/setup/foreign_settings.h"
-#include "trainer/setup/presets.h"
 #include "trainer/sync/registry.h"
 
 namespace lockstep::trainer {
@@ -295,6 +294,24 @@ std::span<const Setting> run_settings() {
     return all;
   }();
   return kAll;
+}
+
+// Settings for three kinds of network, chosen from the language-model study in
+// docs/benchmarks/communication.md. core/config/presets.h describes how they are applied.
+//
+// Configs name these, so a released preset must keep its values. Samples of the compression error are
+// uncompressed all-reduces, which a slow link cannot afford. across_sites is DiLoCo with one replica per site
+// (sync.hybrid.groups): with one per rank, every period and outer optimizer that was tried fell behind.
+KindSchema preset_kind() {
+  return {"preset",
+          "none",
+          {{"none", "{}", {}},
+           {"fast_network", "{sync: {name: bulk, period: 0}, compress: none}", {}},
+           {"slow_network", "{sync: {name: bulk, period: 0}, compress: {name: int4, sample_every: 0}}", {}},
+           {"across_sites",
+            "{sync: {name: hybrid, period: 8, hybrid: {staleness: 0, rate: 0.7, momentum: 0.6}}, "
+            "compress: {name: int4, sample_every: 0}}",
+            {}}}};
 }
 
 KindSchema device_kind() {
