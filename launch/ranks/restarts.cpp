@@ -3,7 +3,6 @@
 #include <spdlog/fmt/fmt.h>
 #include <unistd.h>
 
-#include <chrono>
 #include <optional>
 #include <utility>
 
@@ -14,6 +13,7 @@
 #include "launch/ranks/supervisor.h"
 #include "launch/relaunch/job_files.h"
 #include "launch/relaunch/job_machine.h"
+#include "trainer/report/progress.h"
 #include "trainer/usage/memory_text.h"
 #include "trainer/usage/usage_summary.h"
 
@@ -27,8 +27,7 @@ class TrainingLaunches {
  public:
   TrainingLaunches(LaunchCommand launch, std::vector<std::string> command, const TrainingCommand& training)
       : launch_(std::move(launch)), command_(std::move(command)), training_(training) {
-    const std::chrono::duration<double> now = std::chrono::system_clock::now().time_since_epoch();
-    id_ = fmt::format("{:.3f}-{}", now.count(), ::getpid());
+    id_ = fmt::format("{:.3f}-{}", trainer::unix_time_s(), ::getpid());
     launch_.of_ranks[trainer::kCommandVariable] = id_;
     launch_.of_ranks[trainer::kMaxRestartsVariable] = std::to_string(training.max_restarts);
   }

@@ -8,7 +8,6 @@
 #include <unistd.h>
 
 #include <algorithm>
-#include <chrono>
 #include <csignal>
 #include <list>
 #include <random>
@@ -23,6 +22,7 @@
 #include "launch/ranks/launcher_process.h"
 #include "launch/ranks/messages.h"
 #include "launch/ranks/signal_queue.h"
+#include "trainer/report/progress.h"
 
 namespace lockstep::launch {
 
@@ -258,9 +258,8 @@ LaunchEnd supervise(const LaunchCommand& launch, const std::vector<std::string>&
   const std::string socket = launch.is_srun ? "" : fmt::format("lockstep-{:08x}{:08x}", random(), random());
   hand_over_signals();
   Environment of_ranks = launch.of_ranks;
-  const std::chrono::duration<double> now = std::chrono::system_clock::now().time_since_epoch();
   // A script logs how long its start has taken since this time.
-  of_ranks["LOCKSTEP_LAUNCH_TIME"] = fmt::format("{:.3f}", now.count());
+  of_ranks["LOCKSTEP_LAUNCH_TIME"] = fmt::format("{:.3f}", trainer::unix_time_s());
   return Supervisor(launch, {socket, handles_stops, of_ranks, command}, explain).run();
 }
 

@@ -1,7 +1,6 @@
 #include "trainer/report/goodput.h"
 
 #include <algorithm>
-#include <chrono>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -12,6 +11,7 @@
 #include "trainer/files/run_file_names.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/report/json_fields.h"
+#include "trainer/report/progress.h"
 
 namespace lockstep::trainer {
 
@@ -77,9 +77,8 @@ LaunchLog::LaunchLog(const std::string& directory, std::int64_t first_step, doub
   offset_ = std::ssize(earlier);
   // A new file, which rank 0 of an earlier launch cannot have open.
   if (!replace_file(path, earlier)) file_.open(path);
-  const std::chrono::duration<double> now = std::chrono::system_clock::now().time_since_epoch();
   const auto job = read_slurm_job();
-  launches_.push_back({.began_s = now.count() - startup_s,
+  launches_.push_back({.began_s = unix_time_s() - startup_s,
                        .first_step = first_step,
                        .last_step = first_step,
                        .allocation = job ? fmt::format("{}.{}", job->id, job->restarts) : "",

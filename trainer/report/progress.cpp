@@ -2,6 +2,7 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include <chrono>
 #include <cmath>
 #include <utility>
 
@@ -99,6 +100,10 @@ std::string duration_text(double seconds) {
 
 double seconds_left(double elapsed_s, std::int64_t first, std::int64_t done, std::int64_t steps) {
   return elapsed_s / static_cast<double>(done - first) * static_cast<double>(steps - done);
+}
+
+double unix_time_s() {
+  return std::chrono::duration<double>(std::chrono::system_clock::now().time_since_epoch()).count();
 }
 
 }  // namespace lockstep::trainer

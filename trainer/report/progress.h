@@ -70,4 +70,6 @@ struct Progress {
 [[nodiscard]] double seconds_left(double elapsed_s, std::int64_t first, std::int64_t done,
                                   std::int64_t steps);
 
+[[nodiscard]] double unix_time_s();
+
 }  // namespace lockstep::trainer

@@ -4,12 +4,12 @@
 
 #include <array>
 #include <bit>
-#include <chrono>
 #include <fstream>
 
 #include "core/system/host_name.h"
 #include "core/system/log.h"
 #include "trainer/report/log_lines.h"
+#include "trainer/report/progress.h"
 #include "trainer/report/sinks.h"
 
 namespace lockstep::trainer {
@@ -62,10 +62,6 @@ std::string event(double wall_time, std::int64_t step, const std::string& what) 
 /// TFRecord's checksums, which would else be checksums of themselves in files that hold such files.
 std::uint32_t masked(std::uint32_t checksum) { return std::rotr(checksum, 15) + 0xa282ead8U; }
 
-double wall_time_s() {
-  return std::chrono::duration<double>(std::chrono::system_clock::now().time_since_epoch()).count();
-}
-
 /// A file for each process of the run, so a resumed run adds one.
 class TensorboardLog final : public RunLog {
  public:
@@ -73,7 +69,7 @@ class TensorboardLog final : public RunLog {
 
   void start(const RunFacts& facts) override {
     facts_ = facts;
-    const double now = wall_time_s();
+    const double now = unix_time_s();
     path_ = fmt::format("{}/events.out.tfevents.{:010d}.{}.{}", place_.directory,
                         static_cast<std::int64_t>(now), this_host(), getpid());
     file_.open(path_, std::ios::binary);
@@ -101,7 +97,7 @@ class TensorboardLog final : public RunLog {
     std::vector<std::pair<std::string, float>> scalars;
     for (const auto& [name, value] : numbers.items())
       if (value.is_number() && name != "step") scalars.emplace_back(prefix + name, value.get<float>());
-    put(scalars_event(wall_time_s(), step, scalars));
+    put(scalars_event(unix_time_s(), step, scalars));
   }
   /// Readers find nothing behind half a record, so the first refusal ends the file.
   void put(const std::string& message) {

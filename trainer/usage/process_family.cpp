@@ -5,7 +5,6 @@
 #include <unistd.h>
 
 #include <algorithm>
-#include <chrono>
 #include <cstdlib>
 #include <ctime>
 #include <memory>
@@ -14,6 +13,7 @@
 
 #include "core/system/input_file.h"
 #include "core/system/memory_gauge.h"
+#include "trainer/report/progress.h"
 
 namespace lockstep::trainer {
 
@@ -57,10 +57,7 @@ double process_age_s() {
   return std::max(0.0, uptime_s - read_process_stat(::getpid()).began_s);
 }
 
-double process_start_s() {
-  const std::chrono::duration<double> now = std::chrono::system_clock::now().time_since_epoch();
-  return now.count() - process_age_s();
-}
+double process_start_s() { return unix_time_s() - process_age_s(); }
 
 ProcessFamily::ProcessFamily(const std::map<int, int>& ranks) {
   for (const auto& [process, rank] : ranks) members_[process] = {.rank = rank};

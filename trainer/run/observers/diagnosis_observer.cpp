@@ -10,6 +10,7 @@
 #include "core/system/launcher.h"
 #include "trainer/bottleneck/monitor.h"
 #include "trainer/checkpoint/checkpoint.h"
+#include "trainer/report/progress.h"
 #include "trainer/setup/balancing.h"
 #include "trainer/setup/placement.h"
 
@@ -96,10 +97,6 @@ class DiagnosisObserver final : public StepObserver {
   }
 
  private:
-  static double unix_time_s() {
-    return std::chrono::duration<double>(std::chrono::system_clock::now().time_since_epoch()).count();
-  }
-
   void record(const StepResult& result, double seconds) {
     const auto since = [](double total_s, double& before_s) {
       return total_s - std::exchange(before_s, total_s);
