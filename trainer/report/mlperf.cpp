@@ -60,8 +60,6 @@ class MlperfLog final : public RunLog {
     put("INTERVAL_END", "eval_stop", nullptr, place_of(step));
     if (values.contains("samples")) value("eval_samples", static_cast<std::int64_t>(values.at("samples")));
   }
-  void checkpoint(std::int64_t /*step*/, const std::string& /*path*/, double /*seconds*/) override {}
-  void note(std::string_view /*sentence*/) override {}
   void finish(const RunEnd& end) override {
     if (in_epoch_) close_epoch(end.steps);
     LogLine metadata = place_of(end.steps);

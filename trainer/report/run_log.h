@@ -98,9 +98,9 @@ class RunLog {
   /// Writes a line of metrics.jsonl with this `event` and these values, and their TensorBoard scalars.
   virtual void statistic(std::int64_t /*step*/, const std::string& /*event*/, const NamedValues& /*values*/) {
   }
-  virtual void checkpoint(std::int64_t step, const std::string& path, double seconds) = 0;
+  virtual void checkpoint(std::int64_t /*step*/, const std::string& /*path*/, double /*seconds*/) {}
   /// A sentence worth a line on the terminal and in the log file.
-  virtual void note(std::string_view sentence) = 0;
+  virtual void note(std::string_view /*sentence*/) {}
   /// Writes summary.json and the closing lines.
   virtual void finish(const RunEnd& end) = 0;
 };

@@ -88,8 +88,6 @@ class TensorboardLog final : public RunLog {
   void statistic(std::int64_t step, const std::string& event, const NamedValues& values) override {
     put(step, (event == "noise_scale" ? "noise" : event) + "/", JsonFields::write(values));  // a released tag
   }
-  void checkpoint(std::int64_t /*step*/, const std::string& /*path*/, double /*seconds*/) override {}
-  void note(std::string_view /*sentence*/) override {}
   void finish(const RunEnd& /*end*/) override { file_.close(); }
 
  private:
