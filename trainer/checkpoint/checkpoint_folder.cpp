@@ -8,6 +8,7 @@
 
 #include "core/error.h"
 #include "core/system/input_file.h"
+#include "core/system/output.h"
 #include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/partial_files.h"
 #include "trainer/checkpoint/state_file.h"
@@ -176,7 +177,7 @@ void prune(const fs::path& directory, const KeepRule& keep, std::int64_t saved) 
 // A rename onto a directory that has files fails, so exactly one of several savers succeeds.
 void publish(const fs::path& directory, const fs::path& aside, std::int64_t step,
              ExistingCheckpoint existing) {
-  sync_path(aside.string());
+  sync_path(aside, Fault::checkpoint);
   const fs::path place = directory / step_name(step);
   const fs::path replaced = directory / (std::string(kReplacedPrefix) + step_name(step));
   std::error_code failure, ignored;
@@ -193,7 +194,7 @@ void publish(const fs::path& directory, const fs::path& aside, std::int64_t step
     if (existing == ExistingCheckpoint::replace) remove_atomically(replaced);
   }
   fs::remove_all(aside, ignored);
-  sync_path(directory.string());
+  sync_path(directory, Fault::checkpoint);
 }
 
 // The update is created before the search for a newer checkpoint. If the search misses one, that was

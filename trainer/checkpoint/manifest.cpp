@@ -7,6 +7,7 @@
 #include "core/excerpt.h"
 #include "core/json_text.h"
 #include "core/system/input_file.h"
+#include "core/system/output.h"
 
 namespace lockstep::trainer {
 
@@ -141,7 +142,7 @@ void write_manifest(const fs::path& directory, const Manifest& manifest,
   file.close();
   if (!file)
     throw Error(Fault::checkpoint, "cannot write '" + path.string() + "'", "free some space on the disk");
-  sync_path(path.string());
+  sync_path(path, Fault::checkpoint);
 }
 
 }  // namespace lockstep::trainer

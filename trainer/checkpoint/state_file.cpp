@@ -11,7 +11,6 @@
 
 #include "core/error.h"
 #include "core/system/input_file.h"
-#include "core/system/output.h"
 #include "data/hdf5/hdf5_file.h"
 
 namespace lockstep::trainer {
@@ -195,7 +194,5 @@ FileSum sum_file(const std::string& path) {
   if (file.bad()) throw unreadable();
   return sum;
 }
-
-void sync_path(const std::string& path) { lockstep::sync_path(path, Fault::checkpoint); }
 
 }  // namespace lockstep::trainer

@@ -42,7 +42,5 @@ void read_state_slices(const std::string& path, const std::map<std::string, std:
 [[nodiscard]] StoredTensors open_model_state(const std::string& path);
 /// Size and CRC-32 of the file's bytes. Throws Fault::checkpoint when it cannot be read.
 [[nodiscard]] FileSum sum_file(const std::string& path);
-/// Makes sure that a file's or a directory's content is on the disk. Throws Fault::checkpoint.
-void sync_path(const std::string& path);
 
 }  // namespace lockstep::trainer

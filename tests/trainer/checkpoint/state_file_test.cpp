@@ -11,6 +11,7 @@
 #include <limits>
 
 #include "core/random.h"
+#include "core/system/output.h"
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
 
@@ -159,10 +160,11 @@ TEST_F(StateFile, what_has_no_bytes_to_sum_is_refused) {
 }
 
 TEST_F(StateFile, what_is_not_there_cannot_be_flushed) {
-  expect_error(Fault::checkpoint, {"absent", "No such file"}, [&] { sync_path(file("absent")); });
+  expect_error(Fault::checkpoint, {"absent", "No such file"},
+               [&] { sync_path(file("absent"), Fault::checkpoint); });
   write("x");
-  EXPECT_NO_THROW(sync_path(file()));
-  EXPECT_NO_THROW(sync_path(fs::path(file()).parent_path().string()));
+  EXPECT_NO_THROW(sync_path(file(), Fault::checkpoint));
+  EXPECT_NO_THROW(sync_path(fs::path(file()).parent_path().string(), Fault::checkpoint));
 }
 
 }  // namespace
