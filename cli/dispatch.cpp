@@ -231,17 +231,12 @@ int dispatch(int argc, char** argv) {
     std::printf("%s", version_text().c_str());
     return 0;
   }
-  for (const Command& command : kInternalCommands) {
-    if (command.name != name) continue;
-    Context context(argc - 1, argv + 1);
-    return run(command, context);
-  }
+  Context context(argc - 1, argv + 1);
+  for (const Command& command : kInternalCommands)
+    if (command.name == name) return run(command, context);
   std::vector<std::string> names;
   for (const Command* command : kCommands) {
-    if (command->name == name) {
-      Context context(argc - 1, argv + 1);
-      return run(*command, context);
-    }
+    if (command->name == name) return run(*command, context);
     names.emplace_back(command->name);
   }
   const std::string meant = nearest(name, names);
