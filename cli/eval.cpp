@@ -9,6 +9,7 @@
 #include "cli/config_file.h"
 #include "cli/ranks/ranks_option.h"
 #include "cli/trained_model.h"
+#include "core/config/yaml_text.h"
 #include "data/hdf5/output_file.h"
 #include "tools/report/escape.h"
 #include "trainer/builtin/config_schema.h"
@@ -17,7 +18,6 @@
 #include "trainer/inference/evaluation_run.h"
 #include "trainer/metric/class_results.h"
 #include "trainer/report/evaluation_file.h"
-#include "trainer/setup/config_change.h"
 
 namespace lockstep::cli {
 
@@ -88,11 +88,11 @@ int run_eval_of_detections(const cxxopts::ParseResult& words) {
                                            [&](std::string_view each) { return place.ends_with(each); });
   const std::string run = std::filesystem::is_directory(place) ? find_run_config(place) : "";
   // A config needs a model, although none is built.
-  const Config config =
-      is_data ? Config::parse("model: mlp\nloss: detection\neval: {files: [" + trainer::quoted(place) + "]}",
-                              place, overrides, trainer::config_schema())
-      : run.empty() ? load_config(config_source(words), overrides)
-                    : load_config(ConfigSource::stored(run), overrides);
+  const Config config = is_data       ? Config::parse("model: mlp\nloss: detection\neval: {files: [" +
+                                                          to_text(YamlScalar{place, true}) + "]}",
+                                                      place, overrides, trainer::config_schema())
+                        : run.empty() ? load_config(config_source(words), overrides)
+                                      : load_config(ConfigSource::stored(run), overrides);
   const auto known = trainer::read_saved_schema(std::filesystem::path(run).parent_path().string());
   print_evaluation(
       trainer::evaluate_detections(config, path_word(words, "detections"), known ? &*known : nullptr));

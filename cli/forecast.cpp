@@ -18,11 +18,11 @@
 #include "comm/link_text.h"
 #include "comm/named.h"
 #include "core/config/setting_value.h"
+#include "core/config/yaml_text.h"
 #include "core/excerpt.h"
 #include "core/system/path_text.h"
 #include "tools/forecast/report.h"
 #include "tools/scaling/plan.h"
-#include "trainer/setup/config_change.h"
 
 namespace lockstep::cli {
 
@@ -86,7 +86,7 @@ Options checked(const cxxopts::ParseResult& words) {
     const std::string name(setting.key);
     if (words.count(name) == 0) continue;
     const auto text = words[name].as<std::string>();
-    given.emplace_back(name, setting.type == SettingType::text ? trainer::quoted(text)
+    given.emplace_back(name, setting.type == SettingType::text ? to_text(YamlScalar{text, true})
                              : is_list(setting.type)           ? "[" + text + "]"
                                                                : text);
   }

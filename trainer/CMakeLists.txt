@@ -112,7 +112,6 @@ lockstep_library(
           setup/balancing.cpp
           setup/batch_plan.cpp
           setup/compression.cpp
-          setup/config_change.cpp
           setup/convergence.cpp
           setup/duration.cpp
           setup/effective_settings.cpp

@@ -8,7 +8,6 @@
 #include "core/config/yaml_text.h"
 #include "data/import/tools.h"
 #include "data/io/partial_file.h"
-#include "trainer/setup/config_change.h"
 #include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {
@@ -25,7 +24,8 @@ std::string make_file(const std::string& generator, const std::vector<std::strin
   if (!folder.empty()) fs::create_directories(folder, error);  // writing the file tells what is wrong
   const data::PartialFile partial(file);
   const data::DataTool& tool = data::tool_named(data::generators(), "generator", generator);
-  std::vector<std::pair<std::string, std::string>> given{{"output", quoted(partial.temporary_path())}};
+  std::vector<std::pair<std::string, std::string>> given{
+      {"output", to_text(YamlScalar{partial.temporary_path(), true})}};
   for (const std::string& option : options) {
     const std::size_t equals = option.find('=');
     const std::string key = option.substr(0, equals);

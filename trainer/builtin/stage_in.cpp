@@ -6,11 +6,11 @@
 #include <utility>
 #include <vector>
 
+#include "core/config/yaml_text.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/self_contained.h"
 #include "data/schema/open_samples.h"
 #include "trainer/files/file_broadcast.h"
-#include "trainer/setup/config_change.h"
 
 namespace lockstep::trainer {
 
@@ -95,10 +95,10 @@ StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
   const std::string folder = node.broadcast(copies_ ? copies_->link_files() : "");
   control_->barrier();
   for (const auto& [key, positions] : staged.by_setting) {
-    std::vector<std::string> paths;
+    YamlValue paths{YamlForm::list, {}};
     for (const std::size_t file : positions)
-      paths.push_back(ScratchFiles::path_in(folder, file, files[file].name));
-    config_ = with_texts(config_, key, paths);
+      paths.items.push_back({ScratchFiles::path_in(folder, file, files[file].name), true});
+    config_ = Config::parse(config_.resolved(), "the config", {key + "=" + to_text(paths)}, config_.schema());
   }
   const std::chrono::duration<double> took = std::chrono::steady_clock::now() - began;
   text_ = stage_in_text(sources, place, topology.nodes(), took.count());
