@@ -2,6 +2,8 @@
 
 #include <utility>
 
+#include "core/text.h"
+
 namespace lockstep::trainer {
 
 namespace {
@@ -39,16 +41,13 @@ const SinkRegistry& sinks() {
 }
 
 const Setting& sinks_setting() {
-  static const auto kWords = [] {
-    std::pair<std::string, std::string> words{"", "additional log formats (loggers)"};
-    for (const auto& row : sinks().rows()) {
-      words.second +=
-          (words.first.empty() ? ": " : "; ") + std::string(row.name) + ", " + std::string(row.summary);
-      words.first += (words.first.empty() ? "" : "|") + std::string(row.name);
-    }
-    return words;
-  }();
-  static const Setting kSetting{"sinks", SettingType::texts, "[]", kWords.second, kWords.first};
+  const auto describe = [](const auto& row) {
+    return std::string(row.name) + ", " + std::string(row.summary);
+  };
+  static const std::string kMeaning =
+      "additional log formats (loggers): " + join_texts(sinks().rows(), "; ", describe);
+  static const std::string kChoices = join_texts(sinks().rows(), "|", &SinkRegistry::Row::name);
+  static const Setting kSetting{"sinks", SettingType::texts, "[]", kMeaning, kChoices};
   return kSetting;
 }
 

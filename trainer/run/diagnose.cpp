@@ -1,5 +1,7 @@
 #include "trainer/run/diagnose.h"
 
+#include <spdlog/fmt/ranges.h>
+
 #include <algorithm>
 #include <array>
 #include <cmath>
@@ -21,11 +23,8 @@ namespace {
 constexpr std::size_t kNamed = 8;
 
 std::string sample_list(const Microbatch& batch) {
-  std::string list;
-  for (std::size_t i = 0; i < batch.indices.size() && i < kNamed; ++i) {
-    list += (i == 0 ? "" : ", ") + std::to_string(batch.indices[i]);
-  }
-  return batch.indices.size() > kNamed ? list + ", ..." : list;
+  const std::span listed(batch.indices.data(), std::min(batch.indices.size(), kNamed));
+  return fmt::format("{}{}", fmt::join(listed, ", "), batch.indices.size() > kNamed ? ", ..." : "");
 }
 
 /// The first parameter, in the order of the backward pass, whose gradient has NaN or Inf.
