@@ -4,7 +4,6 @@ lockstep_library(
   SOURCES builtin/config_schema.cpp
           builtin/configured_workload.cpp
           builtin/data_sets.cpp
-          builtin/data_weights.cpp
           builtin/example_boxes.cpp
           builtin/example_images.cpp
           builtin/examples.cpp

@@ -4,15 +4,17 @@
 #include <filesystem>
 
 #include "data/loader/read_summary.h"
+#include "data/loader/sample_inputs.h"
 #include "data/schema/open_samples.h"
+#include "models/graph/whitening.h"
 #include "trainer/builtin/data_sets.h"
-#include "trainer/builtin/data_weights.h"
 #include "trainer/builtin/examples.h"
 #include "trainer/builtin/graph_replica.h"
 #include "trainer/builtin/mean_teacher.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/builtin/shared_survey.h"
 #include "trainer/builtin/stage_in.h"
+#include "trainer/checkpoint/state_broadcast.h"
 #include "trainer/setup/evaluation_settings.h"
 #include "trainer/setup/parts.h"
 
@@ -84,9 +86,15 @@ class BuiltinWorkload final : public ConfiguredWorkload {
     return made;
   }
 
+  /// Sets the initial weights that depend on the training data (models/graph/whitening.h).
   void initialise(ParameterStore& store, comm::Control& control) override {
     stage_in_->release();
-    if (graph_ != nullptr) initialise_from_data(*graph_, store, *train_set_, settings_, control);
+    const std::int64_t samples = graph_ != nullptr ? models::samples_to_whiten(*graph_) : 0;
+    if (samples == 0) return;
+    if (control.rank() == 0)
+      models::whiten_inputs(*graph_, data::evenly_spaced_inputs(*train_set_, settings_, samples), store);
+    for (const models::ParameterSpec& spec : graph_->parameters())
+      if (spec.init.kind == models::Init::Kind::whitening) broadcast_tensor(spec.name, store, control);
   }
 
   [[nodiscard]] Messages check_weights(const std::string& weights) const override {

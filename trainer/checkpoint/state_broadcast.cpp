@@ -53,4 +53,12 @@ StateMap broadcast_state(StateMap state, int root, comm::Control& control) {
   return state;
 }
 
+void broadcast_tensor(const std::string& name, ParameterStore& store, comm::Control& control) {
+  std::vector<float> values = store.read(name);
+  char* const bytes = reinterpret_cast<char*>(values.data());
+  const std::size_t size = values.size() * sizeof(float);
+  control.broadcast(std::string(bytes, size)).copy(bytes, size);
+  store.write(name, values);
+}
+
 }  // namespace lockstep::trainer
