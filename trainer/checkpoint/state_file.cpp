@@ -17,16 +17,6 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// Runs `work`, turning data faults of the file layer into checkpoint faults.
-template <class Work>
-auto as_checkpoint_fault(Work&& work) {
-  try {
-    return work();
-  } catch (const Error& error) {
-    throw Error(Fault::checkpoint, error.what(), error.hint());
-  }
-}
-
 void make_groups(data::Hdf5File& file, const std::string& key) {
   for (std::size_t slash = key.find('/'); slash != std::string::npos; slash = key.find('/', slash + 1)) {
     const std::string group = "/" + key.substr(0, slash);

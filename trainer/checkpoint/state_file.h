@@ -9,6 +9,7 @@
 #include <string>
 #include <vector>
 
+#include "core/error.h"
 #include "core/tensor/state.h"
 #include "trainer/files/named_tensors.h"
 
@@ -42,5 +43,15 @@ void read_state_slices(const std::string& path, const std::map<std::string, std:
 [[nodiscard]] StoredTensors open_model_state(const std::string& path);
 /// Size and CRC-32 of the file's bytes. Throws Fault::checkpoint when it cannot be read.
 [[nodiscard]] FileSum sum_file(const std::string& path);
+
+/// Runs `work`, turning data faults of the file layer into checkpoint faults.
+template <class Work>
+auto as_checkpoint_fault(Work&& work) {
+  try {
+    return work();
+  } catch (const Error& error) {
+    throw Error(Fault::checkpoint, error.what(), error.hint());
+  }
+}
 
 }  // namespace lockstep::trainer

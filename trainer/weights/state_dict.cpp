@@ -10,21 +10,12 @@
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/output_file.h"
 #include "data/io/partial_file.h"
+#include "trainer/checkpoint/state_file.h"
 
 namespace lockstep::trainer {
 namespace {
 
 constexpr const char* kGroup = "/state_dict";
-
-template <class Action>
-auto as_weight_fault(const Action& action) {
-  try {
-    return action();
-  } catch (const Error& error) {
-    if (error.fault() != Fault::data) throw;
-    throw Error(Fault::checkpoint, error.what(), error.hint());
-  }
-}
 
 StoredTensor tensor_of(const data::Hdf5Array& array) {
   const data::Hdf5Storage& storage = array.storage();
@@ -33,7 +24,7 @@ StoredTensor tensor_of(const data::Hdf5Array& array) {
       storage.dtype == Dtype::f32 || storage.dtype == Dtype::f64 || storage.dtype == Dtype::f16;
   if (floating) {
     tensor.read = [array] {
-      return as_weight_fault([&] {
+      return as_checkpoint_fault([&] {
         std::vector<float> values(static_cast<std::size_t>(array.storage().shape.count()));
         array.read(flat(std::span(values)));
         return values;
@@ -46,7 +37,7 @@ StoredTensor tensor_of(const data::Hdf5Array& array) {
 }  // namespace
 
 StoredTensors open_state_dict(const std::string& path) {
-  return as_weight_fault([&] {
+  return as_checkpoint_fault([&] {
     const auto file = data::Hdf5File::open(path);
     const std::string group = file.has_group(kGroup) ? kGroup : "";
     StoredTensors tensors;
@@ -63,7 +54,7 @@ StoredTensors open_state_dict(const std::string& path) {
 }
 
 std::map<std::string, std::string> state_dict_facts(const std::string& path) {
-  return as_weight_fault([&] {
+  return as_checkpoint_fault([&] {
     const auto file = data::Hdf5File::open(path);
     std::map<std::string, std::string> facts;
     for (const std::string& key : file.attributes())
@@ -76,7 +67,7 @@ void write_state_dict(const std::string& path, const NamedTensors& tensors,
                       const std::map<std::string, std::string>& facts) {
   const data::PartialFile partial(path, Fault::checkpoint);
   data::check_output(path, Fault::checkpoint);
-  as_weight_fault([&] {
+  as_checkpoint_fault([&] {
     auto file = data::Hdf5File::create(partial.temporary_path());
     file.set_attribute("/", "format", "lockstep weights 1");
     for (const auto& [key, text] : facts) file.set_attribute("/", key, text);
