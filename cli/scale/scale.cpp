@@ -24,6 +24,7 @@
 #include "trainer/recipe/recipe.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/effective_settings.h"
+#include "trainer/setup/synchronisation.h"
 
 namespace lockstep::cli {
 
@@ -52,7 +53,7 @@ std::vector<std::string> leave_out_impossible(const cxxopts::ParseResult& words,
       if (wanted.ranks.back() > 1)
         trainer::require_plan(config, {});
       else
-        trainer::require_none(trainer::momentum_conflicts(config));
+        trainer::require_none(trainer::momentum_conflicts(config, trainer::sync_options(config, 1)));
       possible.push_back(settings);
       if (wanted.ranks.back() == 1) continue;
       // The trainings to a target do not have the overrides of the timed launches.

@@ -154,10 +154,6 @@ std::vector<std::string> compression_notes(const Config& config, const comm::Com
   return notes;
 }
 
-std::vector<Error> momentum_conflicts(const Config& config) {
-  return momentum_conflicts(config, sync_options(config, 1));
-}
-
 std::vector<Error> momentum_conflicts(const Config& config, const SyncOptions& sync) {
   const comm::CompressionOptions options = exchange_options(config, sync).compression;
   std::set<std::string> names = comm::SlotRules(options).names();

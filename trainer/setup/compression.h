@@ -38,8 +38,6 @@ void save_start(StateWriter& shared, const std::string& compressor, const comm::
 
 /// The compressors that do not fit the optimizer, or what the rule sends.
 [[nodiscard]] std::vector<Error> momentum_conflicts(const Config& config, const SyncOptions& sync);
-/// The same on one rank.
-[[nodiscard]] std::vector<Error> momentum_conflicts(const Config& config);
 
 /// Throws Fault::config unless the compressors `names` accept their settings and work together on `ranks`.
 /// Returns whether a CUDA graph can capture them.

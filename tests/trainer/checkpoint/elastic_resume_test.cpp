@@ -10,6 +10,7 @@
 #include "tests/trainer/recorded_run.h"
 #include "trainer/optim/optimizer.h"
 #include "trainer/setup/compression.h"
+#include "trainer/setup/synchronisation.h"
 
 namespace lockstep::trainer::elastic_resume_test {
 namespace {
@@ -22,7 +23,8 @@ class ElasticResume : public testing::TestWithParam<std::string> {
   [[nodiscard]] Overrides pair_with(const std::string& compressor) const {
     Overrides both = overrides_for(compressor, {"batch.global=24", "compress.exact_steps=0"});
     both.push_back("optimizer.name=" + GetParam());
-    if (!momentum_conflicts(tiny_config(data(), "images", both)).empty()) both.clear();
+    const Config combined = tiny_config(data(), "images", both);
+    if (!momentum_conflicts(combined, sync_options(combined, 1)).empty()) both.clear();
     return both;
   }
   Outcome train(const std::string& name, Overrides overrides, int steps, int ranks, Recorded& record) const {
