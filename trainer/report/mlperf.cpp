@@ -27,7 +27,7 @@ const std::int64_t kProcessStartMs = time_ms();
 
 class MlperfLog final : public RunLog {
  public:
-  explicit MlperfLog(const SinkContext& place)
+  MlperfLog(const Options& /*options*/, const SinkContext& place)
       : path_(place.directory + "/mlperf.log"), data_opened_ms_(time_ms(place.data_opened)) {
     file_.open(path_);
   }
@@ -133,11 +133,7 @@ class MlperfLog final : public RunLog {
 
 }  // namespace
 
-const SinkRegistry::Row kMlperf{"mlperf",
-                                "MLPerf :::MLLOG lines in mlperf.log",
-                                {},
-                                [](const Options&, const SinkContext& place) -> std::unique_ptr<RunLog> {
-                                  return std::make_unique<MlperfLog>(place);
-                                }};
+const SinkRegistry::Row kMlperf{
+    "mlperf", "MLPerf :::MLLOG lines in mlperf.log", {}, SinkRegistry::construct<MlperfLog>};
 
 }  // namespace lockstep::trainer

@@ -65,7 +65,7 @@ std::uint32_t masked(std::uint32_t checksum) { return std::rotr(checksum, 15) + 
 /// A file for each process of the run, so a resumed run adds one.
 class TensorboardLog final : public RunLog {
  public:
-  explicit TensorboardLog(SinkContext place) : place_(std::move(place)) {}
+  TensorboardLog(const Options& /*options*/, SinkContext place) : place_(std::move(place)) {}
 
   void start(const RunFacts& facts) override {
     facts_ = facts;
@@ -154,8 +154,6 @@ std::string scalars_event(double wall_time, std::int64_t step,
 const SinkRegistry::Row kTensorboard{"tensorboard",
                                      "TensorBoard event files in the run directory",
                                      {},
-                                     [](const Options&, const SinkContext& place) -> std::unique_ptr<RunLog> {
-                                       return std::make_unique<TensorboardLog>(place);
-                                     }};
+                                     SinkRegistry::construct<TensorboardLog>};
 
 }  // namespace lockstep::trainer
