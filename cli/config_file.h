@@ -14,6 +14,17 @@ namespace lockstep::cli {
 /// that do not fit.
 [[nodiscard]] std::optional<cxxopts::ParseResult> parse_words(cxxopts::Options options,
                                                               const Context& context);
+/// parse_words() for a command line that was taken apart; the first argument names the command.
+[[nodiscard]] std::optional<cxxopts::ParseResult> parse_arguments(cxxopts::Options options,
+                                                                  std::vector<std::string> arguments);
+
+/// An option as it is written on a command line.
+struct TypedOption {
+  std::string name;    ///< the long one, without dashes
+  bool value_follows;  ///< its value is the next argument
+};
+/// Returns the option of `usage` that the argument `word` begins with, if any.
+[[nodiscard]] std::optional<TypedOption> find_option(const cxxopts::Options& usage, const std::string& word);
 
 /// The values of --set.
 [[nodiscard]] std::vector<std::string> overrides_of(const cxxopts::ParseResult& words);

@@ -4,7 +4,6 @@ lockstep_library(
   SOURCES builtin/config_schema.cpp
           builtin/configured_workload.cpp
           builtin/data_sets.cpp
-          builtin/data_weights.cpp
           builtin/example_boxes.cpp
           builtin/example_images.cpp
           builtin/examples.cpp
@@ -112,7 +111,6 @@ lockstep_library(
           setup/balancing.cpp
           setup/batch_plan.cpp
           setup/compression.cpp
-          setup/config_change.cpp
           setup/convergence.cpp
           setup/duration.cpp
           setup/effective_settings.cpp
@@ -121,7 +119,6 @@ lockstep_library(
           setup/input_paths.cpp
           setup/parts.cpp
           setup/placement.cpp
-          setup/presets.cpp
           setup/replay.cpp
           setup/resume_policy.cpp
           setup/all_reduce_plan.cpp

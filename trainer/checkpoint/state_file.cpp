@@ -11,22 +11,11 @@
 
 #include "core/error.h"
 #include "core/system/input_file.h"
-#include "core/system/output.h"
 #include "data/hdf5/hdf5_file.h"
 
 namespace lockstep::trainer {
 
 namespace {
-
-/// Runs `work`, turning data faults of the file layer into checkpoint faults.
-template <class Work>
-auto as_checkpoint_fault(Work&& work) {
-  try {
-    return work();
-  } catch (const Error& error) {
-    throw Error(Fault::checkpoint, error.what(), error.hint());
-  }
-}
 
 void make_groups(data::Hdf5File& file, const std::string& key) {
   for (std::size_t slash = key.find('/'); slash != std::string::npos; slash = key.find('/', slash + 1)) {
@@ -195,7 +184,5 @@ FileSum sum_file(const std::string& path) {
   if (file.bad()) throw unreadable();
   return sum;
 }
-
-void sync_path(const std::string& path) { lockstep::sync_path(path, Fault::checkpoint); }
 
 }  // namespace lockstep::trainer

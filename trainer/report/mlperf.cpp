@@ -27,7 +27,7 @@ const std::int64_t kProcessStartMs = time_ms();
 
 class MlperfLog final : public RunLog {
  public:
-  explicit MlperfLog(const SinkContext& place)
+  MlperfLog(const Options& /*options*/, const SinkContext& place)
       : path_(place.directory + "/mlperf.log"), data_opened_ms_(time_ms(place.data_opened)) {
     file_.open(path_);
   }
@@ -60,8 +60,6 @@ class MlperfLog final : public RunLog {
     put("INTERVAL_END", "eval_stop", nullptr, place_of(step));
     if (values.contains("samples")) value("eval_samples", static_cast<std::int64_t>(values.at("samples")));
   }
-  void checkpoint(std::int64_t /*step*/, const std::string& /*path*/, double /*seconds*/) override {}
-  void note(std::string_view /*sentence*/) override {}
   void finish(const RunEnd& end) override {
     if (in_epoch_) close_epoch(end.steps);
     LogLine metadata = place_of(end.steps);
@@ -135,11 +133,7 @@ class MlperfLog final : public RunLog {
 
 }  // namespace
 
-const SinkRegistry::Row kMlperf{"mlperf",
-                                "MLPerf :::MLLOG lines in mlperf.log",
-                                {},
-                                [](const Options&, const SinkContext& place) -> std::unique_ptr<RunLog> {
-                                  return std::make_unique<MlperfLog>(place);
-                                }};
+const SinkRegistry::Row kMlperf{
+    "mlperf", "MLPerf :::MLLOG lines in mlperf.log", {}, SinkRegistry::construct<MlperfLog>};
 
 }  // namespace lockstep::trainer

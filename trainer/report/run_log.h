@@ -98,25 +98,19 @@ class RunLog {
   /// Writes a line of metrics.jsonl with this `event` and these values, and their TensorBoard scalars.
   virtual void statistic(std::int64_t /*step*/, const std::string& /*event*/, const NamedValues& /*values*/) {
   }
-  virtual void checkpoint(std::int64_t step, const std::string& path, double seconds) = 0;
+  virtual void checkpoint(std::int64_t /*step*/, const std::string& /*path*/, double /*seconds*/) {}
   /// A sentence worth a line on the terminal and in the log file.
-  virtual void note(std::string_view sentence) = 0;
+  virtual void note(std::string_view /*sentence*/) {}
   /// Writes summary.json and the closing lines.
   virtual void finish(const RunEnd& end) = 0;
 };
 
 /// Rank 0 of a run; `log_every` steps between lines. `directory` exists. A resumed run appends to
-/// metrics.jsonl after dropping lines of steps that will be repeated.
-[[nodiscard]] std::unique_ptr<RunLog> make_run_log(const std::string& directory, std::int64_t log_every);
+/// metrics.jsonl after dropping lines of steps that will be repeated. A `quiet` log prints nothing.
+[[nodiscard]] std::unique_ptr<RunLog> make_run_log(const std::string& directory, std::int64_t log_every,
+                                                   bool quiet = false);
 /// Every other rank: says nothing.
 [[nodiscard]] std::unique_ptr<RunLog> make_silent_log();
-
-/// After how many steps the run in `directory` was done, by its summary; -1: it is not done.
-[[nodiscard]] std::int64_t done_after(const std::string& directory);
-/// How many samples it had seen by then; -1: it is not done, or its summary does not tell.
-[[nodiscard]] std::int64_t samples_when_done(const std::string& directory);
-/// The target (TargetEnd::text) that it has reached, by its summary; empty: none.
-[[nodiscard]] std::string reached_by(const std::string& directory);
 
 /// Whether `directory` has results that only a resumed run may change.
 [[nodiscard]] bool holds_run(const std::string& directory);

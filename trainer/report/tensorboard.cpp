@@ -4,12 +4,12 @@
 
 #include <array>
 #include <bit>
-#include <chrono>
 #include <fstream>
 
 #include "core/system/host_name.h"
 #include "core/system/log.h"
 #include "trainer/report/log_lines.h"
+#include "trainer/report/progress.h"
 #include "trainer/report/sinks.h"
 
 namespace lockstep::trainer {
@@ -62,18 +62,14 @@ std::string event(double wall_time, std::int64_t step, const std::string& what) 
 /// TFRecord's checksums, which would else be checksums of themselves in files that hold such files.
 std::uint32_t masked(std::uint32_t checksum) { return std::rotr(checksum, 15) + 0xa282ead8U; }
 
-double wall_time_s() {
-  return std::chrono::duration<double>(std::chrono::system_clock::now().time_since_epoch()).count();
-}
-
 /// A file for each process of the run, so a resumed run adds one.
 class TensorboardLog final : public RunLog {
  public:
-  explicit TensorboardLog(SinkContext place) : place_(std::move(place)) {}
+  TensorboardLog(const Options& /*options*/, SinkContext place) : place_(std::move(place)) {}
 
   void start(const RunFacts& facts) override {
     facts_ = facts;
-    const double now = wall_time_s();
+    const double now = unix_time_s();
     path_ = fmt::format("{}/events.out.tfevents.{:010d}.{}.{}", place_.directory,
                         static_cast<std::int64_t>(now), this_host(), getpid());
     file_.open(path_, std::ios::binary);
@@ -92,8 +88,6 @@ class TensorboardLog final : public RunLog {
   void statistic(std::int64_t step, const std::string& event, const NamedValues& values) override {
     put(step, (event == "noise_scale" ? "noise" : event) + "/", JsonFields::write(values));  // a released tag
   }
-  void checkpoint(std::int64_t /*step*/, const std::string& /*path*/, double /*seconds*/) override {}
-  void note(std::string_view /*sentence*/) override {}
   void finish(const RunEnd& /*end*/) override { file_.close(); }
 
  private:
@@ -101,7 +95,7 @@ class TensorboardLog final : public RunLog {
     std::vector<std::pair<std::string, float>> scalars;
     for (const auto& [name, value] : numbers.items())
       if (value.is_number() && name != "step") scalars.emplace_back(prefix + name, value.get<float>());
-    put(scalars_event(wall_time_s(), step, scalars));
+    put(scalars_event(unix_time_s(), step, scalars));
   }
   /// Readers find nothing behind half a record, so the first refusal ends the file.
   void put(const std::string& message) {
@@ -160,8 +154,6 @@ std::string scalars_event(double wall_time, std::int64_t step,
 const SinkRegistry::Row kTensorboard{"tensorboard",
                                      "TensorBoard event files in the run directory",
                                      {},
-                                     [](const Options&, const SinkContext& place) -> std::unique_ptr<RunLog> {
-                                       return std::make_unique<TensorboardLog>(place);
-                                     }};
+                                     SinkRegistry::construct<TensorboardLog>};
 
 }  // namespace lockstep::trainer
