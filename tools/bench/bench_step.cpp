@@ -1,10 +1,9 @@
 #include "tools/bench/bench_step.h"
 
 #include <algorithm>
+#include <deque>
 #include <functional>
 #include <limits>
-#include <memory>
-#include <optional>
 
 #include "core/error.h"
 #include "tools/bench/bench_families.h"
@@ -129,102 +128,57 @@ void check_step_options(const models::Graph& graph, const StepBenchOptions& opti
     throw Error(Fault::config, "cannot benchmark with 0 rounds", "use at least 1 round");
 }
 
-/// What is measured, on up to three executors.
-struct Measured {
-  StepSeries steps;
-  std::optional<KernelSeries> fused, single, products;
-  std::vector<models::NodeReport> report, alone;
-  std::size_t arena_bytes = 0;
-  StepPieces pieces;
-  int repetitions = 1;
-};
-
-/// One executor and its share of a round.
-struct Part {
-  std::unique_ptr<Rig> rig;
-  std::function<void()> round;
-};
-
-class Parts {
- public:
-  Parts(const models::Graph& graph, models::Backend& backend, const StepBenchOptions& options, Measured& to)
-      : graph_(graph), backend_(backend), options_(options), to_(to) {}
-
-  [[nodiscard]] Part whole() const {
-    auto rig = make({.fuse = options_.fuse, .reuse_memory = true});
-    Rig& r = *rig;
-    to_.arena_bytes = r.executor().arena_bytes();
-    const double forward_s = r.forward();
-    to_.repetitions = forward_s + r.backward() < kLongStep_s ? options_.repetitions : 1;
-    return {std::move(rig), [this, &r] { to_.steps.round(r, to_.repetitions); }};
-  }
-  [[nodiscard]] Part fused() const {
-    auto rig = make({.fuse = options_.fuse, .reuse_memory = false});
-    to_.fused.emplace(*rig);
-    to_.report = rig->executor().report();
-    Rig& r = *rig;
-    if (options_.sustain_s > 0) to_.pieces = measure_pieces(r, options_.sustain_s);
-    return {std::move(rig), [this, &r] { to_.fused->round(r, to_.repetitions); }};
-  }
-  [[nodiscard]] Part single() const {
-    auto rig = make({.fuse = false, .reuse_memory = false});
-    to_.single.emplace(*rig);
-    to_.products.emplace(*rig);
-    to_.products->run = &Rig::products;
-    to_.alone = rig->executor().report();
-    Rig& r = *rig;
-    return {std::move(rig), [this, &r] {
-              to_.single->round(r, to_.repetitions);
-              to_.products->round(r, to_.repetitions);
-            }};
-  }
-
- private:
-  [[nodiscard]] std::unique_ptr<Rig> make(const Rig::Settings& settings) const {
-    return std::make_unique<Rig>(graph_, backend_, options_, settings);
-  }
-  const models::Graph& graph_;
-  models::Backend& backend_;
-  const StepBenchOptions& options_;
-  Measured& to_;
-};
-
-/// On a CPU all parts in turn, so that a busy machine disturbs them alike. A GPU has room for one at a time,
-/// and nobody else runs there.
-void measure_step(const Parts& parts, bool together, int rounds) {
-  using Make = Part (Parts::*)() const;
-  std::vector<Part> alive;
-  const auto run = [&] {
-    for (int round = 0; round < rounds; ++round)
-      for (const Part& part : alive) part.round();
-  };
-  for (const Make make : {&Parts::whole, &Parts::fused, &Parts::single}) {
-    alive.push_back((parts.*make)());
-    if (together) continue;
-    run();
-    alive.clear();
-  }
-  run();
-}
-
 }  // namespace
 
 StepBench bench_step(const models::Graph& graph, models::Backend& backend, const StepBenchOptions& options) {
   check_step_options(graph, options);
   StepBench bench;
   bench.peak_flops_per_s = measure_peak(backend, options);
-  Measured m;
-  measure_step(Parts(graph, backend, options, m), !on_gpu(backend), options.rounds);
-  m.steps.report_to(bench);
-  bench.arena_bytes = m.arena_bytes;
-  bench.pieces = std::move(m.pieces);
-  for (std::size_t k = 0; k < m.report.size(); ++k) {
+
+  // On a CPU all executors take turns, so that a busy machine disturbs them alike. A GPU has room for one at
+  // a time, and nobody else runs there.
+  std::deque<Rig> rigs;
+  std::vector<std::function<void()>> turns;
+  const auto run_rounds = [&] {
+    for (int round = 0; round < options.rounds; ++round)
+      for (const auto& turn : turns) turn();
+    turns.clear();
+    rigs.clear();
+  };
+  const auto add_rig = [&](const Rig::Settings& settings) -> Rig& {
+    if (on_gpu(backend)) run_rounds();
+    return rigs.emplace_back(graph, backend, options, settings);
+  };
+
+  Rig& whole = add_rig({.fuse = options.fuse, .reuse_memory = true});
+  bench.arena_bytes = whole.executor().arena_bytes();
+  const double forward_s = whole.forward();
+  const int repetitions = forward_s + whole.backward() < kLongStep_s ? options.repetitions : 1;
+  StepSeries steps;
+  turns.emplace_back([&] { steps.round(whole, repetitions); });
+
+  Rig& fused = add_rig({.fuse = options.fuse, .reuse_memory = false});
+  const std::vector<models::NodeReport> report = fused.executor().report();
+  if (options.sustain_s > 0) bench.pieces = measure_pieces(fused, options.sustain_s);
+  KernelSeries kernels(fused);
+  turns.emplace_back([&] { kernels.round(fused, repetitions); });
+
+  Rig& unfused = add_rig({.fuse = false, .reuse_memory = false});
+  const std::vector<models::NodeReport> alone = unfused.executor().report();
+  KernelSeries single(unfused), products(unfused);
+  products.run = &Rig::products;
+  turns.emplace_back([&] { single.round(unfused, repetitions); });
+  turns.emplace_back([&] { products.round(unfused, repetitions); });
+  run_rounds();
+
+  steps.report_to(bench);
+  for (std::size_t k = 0; k < report.size(); ++k) {
     bench.kernels.push_back(
-        {m.report[k], median(m.fused->forward[k].rounds), median(m.fused->backward[k].rounds)});
-    bench.step_flops += m.report[k].work.forward_flops + m.report[k].work.backward_flops;
+        {report[k], median(kernels.forward[k].rounds), median(kernels.backward[k].rounds)});
+    bench.step_flops += report[k].work.forward_flops + report[k].work.backward_flops;
   }
-  measure_alone(bench, m.alone, *m.single, *m.products);
-  bench.ratio = median_ratio(m.steps.steps, m.alone, *m.single, *m.products);
+  measure_alone(bench, alone, single, products);
+  bench.ratio = median_ratio(steps.steps, alone, single, products);
   return bench;
 }
 
