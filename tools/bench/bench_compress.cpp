@@ -47,94 +47,73 @@ SlotLayout gpt() {
   return SlotLayout(std::move(specs));
 }
 
-/// One compressor over one schedule.
-class Bench {
- public:
-  Bench(comm::World& world, const CompressBench& options, const comm::BenchSchedule& schedule,
-        const std::string& compressor)
-      : options_(options),
-        ranks_(world.size()),
-        collectives_(comm::make_collectives(
-            comm::transport_of(
-                world,
-                {.deadline_s = options.deadline_s, .device = options.device, .transport = options.transport},
-                *schedule.schedule),
-            schedule.schedule)),
-        control_(world.transport(options.deadline_s)),
-        layout_(gradient_layout(options.gradients)),
-        gradients_(make_array(options.device, Dtype::f32, layout_.stored_count())),
-        given_(make_array(options.device, Dtype::f32, layout_.stored_count())),
-        skip_(make_array(options.device, Dtype::i32, 1)),
-        compute_(make_stream(options.device, {.name = "bench"})) {
-    comm::ExchangeOptions exchange{.bucket_bytes = options.bucket_bytes, .device = options.device};
-    const auto [name, settings] = comm::part_called(comm::compressors(), compressor);
-    exchange.compression.name = name;
-    exchange.compression.algorithm = schedule.schedule;
-    exchange.compression.momentum.share = 0.9f;
-    exchange.compression.settings = [part = settings](std::string_view) { return part; };
-    exchange_ = std::make_unique<comm::BucketExchange>(layout_, *collectives_, exchange);
-    const RandomSource source(1, "compress bench", static_cast<std::uint64_t>(world.rank()));
-    std::vector<float> x(static_cast<std::size_t>(layout_.stored_count()));
-    for (std::size_t i = 0; i < x.size(); ++i) x[i] = i < 100003 ? source.normal(i) : x[i - 100003];
-    copy_from_host(x.data(), given_.span);
-  }
+void fill_gradients(FlatSpan gradients, int rank) {
+  const RandomSource source(1, "compress bench", static_cast<std::uint64_t>(rank));
+  std::vector<float> x(static_cast<std::size_t>(gradients.count));
+  for (std::size_t i = 0; i < x.size(); ++i) x[i] = i < 100003 ? source.normal(i) : x[i - 100003];
+  copy_from_host(x.data(), gradients);
+}
 
-  CompressRow row() {
-    CompressRow row{.dense_bytes = layout_.canonical_count() * 4};
-    std::vector<double> times;
-    for (int i = -options_.warmup; i < options_.iterations; ++i) {
-      const double slowest = control_.maximum(step(i + options_.warmup));
-      if (i >= 0) times.push_back(slowest);
-    }
-    const comm::TimeSummary time = comm::summary_of(std::move(times));
-    row.median_s = time.median_s;
-    row.min_s = time.min_s;
-    row.spread = time.spread;
-    const comm::ExchangeReport report = exchange_->report();
-    row.wire_bytes = static_cast<std::int64_t>(control_.maximum(static_cast<double>(report.wire_bytes)));
-    for (const comm::BucketReport& bucket : report.compressed) {
-      row.encode_s += bucket.times.encode_s;
-      row.wire_s += bucket.times.wire_s;
-      row.decode_s += bucket.times.decode_s;
-    }
-    return row;
-  }
+/// Measures one compressor over one schedule.
+CompressRow compressor_row(comm::World& world, const CompressBench& options,
+                           const comm::BenchSchedule& schedule, const std::string& compressor) {
+  const comm::AllreduceBench link{
+      .deadline_s = options.deadline_s, .device = options.device, .transport = options.transport};
+  const auto collectives =
+      comm::make_collectives(comm::transport_of(world, link, *schedule.schedule), schedule.schedule);
+  comm::Control control(world.transport(options.deadline_s));
+  const SlotLayout layout = gradient_layout(options.gradients);
+  const FlatArray gradients = make_array(options.device, Dtype::f32, layout.stored_count());
+  const FlatArray given = make_array(options.device, Dtype::f32, layout.stored_count());
+  const FlatArray skip = make_array(options.device, Dtype::i32, 1);  // 0: every step counts
+  const auto compute = make_stream(options.device, {.name = "bench"});
+  comm::ExchangeOptions how{.bucket_bytes = options.bucket_bytes, .device = options.device};
+  const auto [name, settings] = comm::part_called(comm::compressors(), compressor);
+  how.compression.name = name;
+  how.compression.algorithm = schedule.schedule;
+  how.compression.momentum.share = 0.9f;
+  how.compression.settings = [part = settings](std::string_view) { return part; };
+  comm::BucketExchange exchange(layout, *collectives, how);
+  fill_gradients(given.span, world.rank());
 
- private:
-  double step(int number) {
-    copy(given_.span, gradients_.span, *compute_);
-    compute_->synchronize();
-    control_.barrier();
+  std::vector<double> times;
+  for (int step = 0; step < options.warmup + options.iterations; ++step) {
+    copy(given.span, gradients.span, *compute);
+    compute->synchronize();
+    control.barrier();
     const double start = now_s();
     // 10^6: behind every warm-up that a compressor may have.
-    exchange_->begin(gradients_.span,
-                     {.step = 1000000 + number, .rate = 0.1f, .scale = 1.0f / static_cast<float>(ranks_)});
-    exchange_->complete(static_cast<int>(layout_.slots().size()), compute_->record());
-    exchange_->finish(*compute_);
-    exchange_->compression().accept_unless(static_cast<const std::int32_t*>(skip_.span.data), *compute_);
-    compute_->synchronize();
-    return now_s() - start;
+    exchange.begin(gradients.span,
+                   {.step = 1000000 + step, .rate = 0.1f, .scale = 1.0f / static_cast<float>(world.size())});
+    exchange.complete(static_cast<int>(layout.slots().size()), compute->record());
+    exchange.finish(*compute);
+    exchange.compression().accept_unless(static_cast<const std::int32_t*>(skip.span.data), *compute);
+    compute->synchronize();
+    const double slowest = control.maximum(now_s() - start);
+    if (step >= options.warmup) times.push_back(slowest);
   }
 
-  const CompressBench& options_;
-  int ranks_;
-  std::unique_ptr<comm::Collectives> collectives_;
-  comm::Control control_;
-  SlotLayout layout_;
-  FlatArray gradients_, given_;
-  FlatArray skip_;  ///< 0: every step counts
-  std::unique_ptr<Stream> compute_;
-  std::unique_ptr<comm::BucketExchange> exchange_;
-};
+  CompressRow row{.dense_bytes = layout.canonical_count() * 4};
+  const comm::TimeSummary time = comm::summary_of(std::move(times));
+  row.median_s = time.median_s;
+  row.min_s = time.min_s;
+  row.spread = time.spread;
+  const comm::ExchangeReport report = exchange.report();
+  row.wire_bytes = static_cast<std::int64_t>(control.maximum(static_cast<double>(report.wire_bytes)));
+  for (const comm::BucketReport& bucket : report.compressed) {
+    row.encode_s += bucket.times.encode_s;
+    row.wire_s += bucket.times.wire_s;
+    row.decode_s += bucket.times.decode_s;
+  }
+  return row;
+}
 
 std::vector<std::string> wanted(const CompressBench& options) {
   std::vector<std::string> names{"none"};
-  if (!options.compressors.empty()) {
-    for (const std::string& each : options.compressors) {
-      if (each != "none") names.push_back(each);
-    }
-    return names;
+  for (const std::string& each : options.compressors) {
+    if (each != "none") names.push_back(each);
   }
+  if (!options.compressors.empty()) return names;
   for (const auto& row : comm::compressors().rows()) {
     if (row.name != "none" && row.name != "auto") names.emplace_back(row.name);
   }
@@ -172,7 +151,7 @@ std::vector<CompressRow> bench_compress(comm::World& world, const CompressBench&
   for (const comm::BenchSchedule& schedule : options.schedules) {
     double exact_s = 0;
     for (const std::string& compressor : wanted(options)) {
-      CompressRow row = Bench(world, options, schedule, compressor).row();
+      CompressRow row = compressor_row(world, options, schedule, compressor);
       row.compressor = compressor;
       row.schedule = schedule.name;
       if (compressor == "none") exact_s = row.median_s;
