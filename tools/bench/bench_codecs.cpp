@@ -1,5 +1,6 @@
 #include <algorithm>
 
+#include <cmath>
 #include "comm/compress/codec.h"
 #include "core/device/memory.h"
 #include "core/device/stopwatch.h"
@@ -32,9 +33,6 @@ constexpr NamedCodec kCodecs[] = {
     {"ternary", {.kind = comm::CodecKind::ternary}},
 };
 
-/// The best round: what the loop can do when nobody else takes the core.
-double best(const std::vector<double>& times) { return *std::min_element(times.begin(), times.end()); }
-
 /// Seconds of what `enqueue` puts on the stream, by the clock of whoever runs it.
 template <class Enqueue>
 double timed(Stream& stream, Enqueue&& enqueue) {
@@ -65,18 +63,17 @@ CodecRow measure(const NamedCodec& named, Arrays& arrays, int rounds, Stream& st
   const FlatSpan x = arrays.values.span;
   const FlatSpan rest = arrays.other.span;
   const FlatSpan wire = arrays.wire.span.part(0, codec->payload(x.count));
-  std::vector<double> copies, encode, feedback, decode;
+  // The best round counts: what the loop can do when nobody else takes the core.
+  double copy_s = HUGE_VAL, encode_s = HUGE_VAL, feedback_s = HUGE_VAL, decode_s = HUGE_VAL;
   for (int round = 0; round <= rounds; ++round) {
-    const double times[] = {
-        timed(stream, [&] { copy(x, rest, stream); }),
-        timed(stream, [&] { codec->encode(x, wire, {}, 1, stream); }),
-        timed(stream, [&] { codec->encode(x, wire, rest, 1, stream); }),
-        timed(stream, [&] { codec->decode(wire, rest, comm::Codec::Into::replace, stream); })};
-    if (round == 0) continue;  // touches the memory
-    copies.push_back(times[0]);
-    encode.push_back(times[1]);
-    feedback.push_back(times[2]);
-    decode.push_back(times[3]);
+    const auto keep_best = [&](double& best_s, const auto& enqueue) {
+      const double seconds = timed(stream, enqueue);
+      if (round > 0) best_s = std::min(best_s, seconds);  // the first round touches the memory
+    };
+    keep_best(copy_s, [&] { copy(x, rest, stream); });
+    keep_best(encode_s, [&] { codec->encode(x, wire, {}, 1, stream); });
+    keep_best(feedback_s, [&] { codec->encode(x, wire, rest, 1, stream); });
+    keep_best(decode_s, [&] { codec->decode(wire, rest, comm::Codec::Into::replace, stream); });
   }
   const auto dense = static_cast<double>(x.bytes());
   const auto payload = static_cast<double>(wire.count);
@@ -84,10 +81,10 @@ CodecRow measure(const NamedCodec& named, Arrays& arrays, int rounds, Stream& st
           .values = x.count,
           .payload = wire.count,
           .ratio = dense / payload,
-          .encode = (dense + payload) / best(encode),
-          .encode_feedback = (2 * dense + payload) / best(feedback),
-          .decode = (payload + dense) / best(decode),
-          .copy = 2 * dense / best(copies)};
+          .encode = (dense + payload) / encode_s,
+          .encode_feedback = (2 * dense + payload) / feedback_s,
+          .decode = (payload + dense) / decode_s,
+          .copy = 2 * dense / copy_s};
 }
 
 }  // namespace
