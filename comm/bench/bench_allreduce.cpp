@@ -18,12 +18,6 @@
 namespace lockstep::comm {
 namespace {
 
-/// The slowest rank's time of each iteration, and the wrong elements of all ranks.
-struct Samples {
-  std::vector<double> times_s;
-  std::int64_t wrong = 0;
-};
-
 /// One schedule, or something beside it, on its own transport and stream.
 class Bench {
  public:
@@ -47,7 +41,6 @@ class Bench {
     const auto width = static_cast<std::int64_t>(size_of(options_.dtype));
     data_ = memory_.view(options_.dtype, std::max<std::int64_t>(1, bytes / width));
     recorded_.reset();
-    samples_ = {};
     if (in_a_row(data_) > 1) make_values();
   }
 
@@ -58,16 +51,34 @@ class Bench {
     if (checked || times == 1) {
       fill();
       const double alone_s = timed(1);
-      if (sums_) samples_.wrong += wrong();
-      if (!warmup && times == 1) samples_.times_s.push_back(alone_s);
+      if (sums_) wrong_ += wrong();
+      if (!warmup && times == 1) times_s_.push_back(alone_s);
     }
     if (warmup || times == 1) return;
     vector::cast(values_.span, data_, *stream_);  // sums of sums would soon be infinite
     record(times);
-    samples_.times_s.push_back(timed(times) / times);
+    times_s_.push_back(timed(times) / times);
   }
 
-  [[nodiscard]] AllreduceRow row() { return summary(over_ranks(samples_)); }
+  /// Collective. Ends a size, with the slowest rank's time of each iteration and the wrong elements of all
+  /// ranks.
+  [[nodiscard]] AllreduceRow row() {
+    for (double& time_s : times_s_) time_s = control_.maximum(time_s);
+    const TimeSummary time = summary_of(std::exchange(times_s_, {}));
+    AllreduceRow row{
+        .bytes = static_cast<std::int64_t>(data_.bytes()),
+        .count = data_.count,
+        .dtype = options_.dtype,
+        .schedule = name_,
+        .median_s = time.median_s,
+        .min_s = time.min_s,
+        .spread = time.spread,
+        .wrong = static_cast<std::int64_t>(control_.sum(static_cast<double>(std::exchange(wrong_, 0))))};
+    const double ranks = collectives_->size();
+    row.algbw = static_cast<double>(row.bytes) / row.median_s;
+    row.busbw = row.algbw * 2 * (ranks - 1) / ranks;
+    return row;
+  }
 
  private:
   struct Kind {
@@ -127,28 +138,6 @@ class Bench {
     });
   }
 
-  Samples over_ranks(Samples own) {
-    for (double& time_s : own.times_s) time_s = control_.maximum(time_s);
-    own.wrong = static_cast<std::int64_t>(control_.sum(static_cast<double>(own.wrong)));
-    return own;
-  }
-
-  AllreduceRow summary(Samples samples) const {
-    const TimeSummary time = summary_of(std::move(samples.times_s));
-    AllreduceRow row{.bytes = static_cast<std::int64_t>(data_.bytes()),
-                     .count = data_.count,
-                     .dtype = options_.dtype,
-                     .schedule = name_,
-                     .median_s = time.median_s,
-                     .min_s = time.min_s,
-                     .spread = time.spread,
-                     .wrong = samples.wrong};
-    const double ranks = collectives_->size();
-    row.algbw = static_cast<double>(row.bytes) / row.median_s;
-    row.busbw = row.algbw * 2 * (ranks - 1) / ranks;
-    return row;
-  }
-
   const AllreduceBench& options_;
   std::string name_;
   bool sums_;
@@ -161,7 +150,8 @@ class Bench {
   FlatSpan data_;
   FlatArray values_;
   std::unique_ptr<Recording> recorded_;  ///< of this size: in_a_row() sums
-  Samples samples_;
+  std::vector<double> times_s_;
+  std::int64_t wrong_ = 0;
   std::function<void(FlatSpan)> sum_;
 };
 
