@@ -45,15 +45,15 @@ class Sweep {
       : device_(options.device),
         grid_(sweep_grid(device_)),
         transport_(sweep_messages(world, options)),
-        topology_(transport_->topology()),
         control_(world.transport(options.deadline_s)),
         stream_(make_stream(device_, {.name = "sweep"})),
         stopwatch_(make_stopwatch(device_)),
         out_(make_array(device_, Dtype::u8, grid_.swaps.back())),
         in_(make_array(device_, Dtype::u8, grid_.swaps.back())) {}
 
-  /// Swaps with `partner` (-1: watches): time of a swap is what a message costs both ways at once.
-  Line link(int partner) {
+  /// Swaps with this rank's partner, if it has one: time of a swap is what a message costs both ways at once.
+  Line link(bool across) {
+    const int partner = link_partner(transport_->topology(), transport_->rank(), across);
     Points points;
     for (const std::int64_t bytes : grid_.swaps) {
       double best = 1e9;
@@ -73,21 +73,7 @@ class Sweep {
     return control_.maximum(best) / static_cast<double>(left.span.bytes());
   }
 
-  /// The neighbour inside the node, and the same place in the neighbouring node; -1: nobody.
-  [[nodiscard]] int neighbour(bool inside) const {
-    const int rank = transport_->rank();
-    const int node = topology_.node_of(rank);
-    const std::vector<int> mine = topology_.ranks_of(node);
-    const auto place = std::find(mine.begin(), mine.end(), rank) - mine.begin();
-    if (inside) return at(mine, place ^ 1);
-    return (node ^ 1) < topology_.nodes() ? at(topology_.ranks_of(node ^ 1), place) : -1;
-  }
-
  private:
-  static int at(const std::vector<int>& ranks, std::ptrdiff_t place) {
-    return place < static_cast<std::ptrdiff_t>(ranks.size()) ? ranks[static_cast<std::size_t>(place)] : -1;
-  }
-
   /// Seconds of `work`, enqueued as often as the device needs.
   template <class Work>
   double timed(const Work& work) {
@@ -109,7 +95,6 @@ class Sweep {
   Device device_;
   const SweepGrid& grid_;
   std::unique_ptr<Transport> transport_;
-  Topology topology_;
   Control control_;
   std::unique_ptr<Stream> stream_;
   std::unique_ptr<Stopwatch> stopwatch_;
@@ -139,12 +124,20 @@ std::map<std::string, Line> measure_whole(World& world, const SweepOptions& opti
 
 }  // namespace
 
+int link_partner(const Topology& topology, int rank, bool across) {
+  const int own = topology.node_of(rank);
+  const std::vector<int> members = topology.ranks_of(own);
+  const auto position = static_cast<int>(std::ranges::find(members, rank) - members.begin());
+  const int node = across ? own ^ 1 : own, place = across ? position : position ^ 1;
+  return node < topology.nodes() && place < topology.size_of(node) ? topology.rank_at(node, place) : -1;
+}
+
 CostModel measure_costs(World& world, const SweepOptions& options) {
   CostModel model;
   {
     Sweep sweep(world, options);
-    model.inside = sweep.link(sweep.neighbour(true));
-    model.across = sweep.link(sweep.neighbour(false));
+    model.inside = sweep.link(false);
+    model.across = sweep.link(true);
     if (model.across.s_per_byte == 0) model.across = model.inside;
     if (model.inside.s_per_byte == 0) model.inside = model.across;
     model.add_s_per_byte = sweep.add_s_per_byte();

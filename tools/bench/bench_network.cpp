@@ -6,6 +6,7 @@
 #include <optional>
 #include <set>
 
+#include "comm/autotune/sweep.h"
 #include "comm/bench/bench_pattern.h"
 #include "comm/message/message_codec.h"
 #include "core/device/memory.h"
@@ -49,9 +50,9 @@ class NetworkBench {
     NetworkTimes times{.ranks = topology_.ranks(), .nodes = topology_.nodes()};
     for (int node = 0; node < times.nodes; ++node)
       times.ranks_per_node = std::max(times.ranks_per_node, topology_.size_of(node));
-    if (times.ranks_per_node > 1) times.inside = link(partner(false));
+    if (times.ranks_per_node > 1) times.inside = link(comm::link_partner(topology_, control_.rank(), false));
     if (times.nodes > 1) {
-      times.across = link(partner(true));
+      times.across = link(comm::link_partner(topology_, control_.rank(), true));
       times.across.sharing = std::min(topology_.size_of(0), topology_.size_of(1));
     }
     times.all_reduce_s = mean_s(true, 6, [&] { ranks_->sum(out_.span.part(0, 4), *stream_); });
@@ -63,15 +64,6 @@ class NetworkBench {
   }
 
  private:
-  /// The next rank in the node, or the same position in the next node; -1: none.
-  [[nodiscard]] int partner(bool across) const {
-    const int own = topology_.node_of(control_.rank());
-    const std::vector<int> members = topology_.ranks_of(own);
-    const auto position = static_cast<int>(std::ranges::find(members, control_.rank()) - members.begin());
-    const int node = across ? own ^ 1 : own, place = across ? position : position ^ 1;
-    return node < topology_.nodes() && place < topology_.size_of(node) ? topology_.rank_at(node, place) : -1;
-  }
-
   /// The median over three rounds of `repeats` calls, averaged over the active ranks. An even number of swaps
   /// cancels the difference between the partners' start times.
   double mean_s(bool active, int repeats, const std::function<void()>& work) {
