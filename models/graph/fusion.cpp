@@ -59,111 +59,82 @@ Match match(const Chain& chain) {
   return best;
 }
 
-class UnitMaker {
- public:
-  UnitMaker(const Graph& graph, Backend& backend, const FusionOptions& options)
-      : graph_(graph),
-        backend_(backend),
-        options_(options),
-        readers_(graph.values().size()),
-        claimed_(graph.nodes().size(), false) {
-    result_.layouts.resize(graph.values().size());
-    for (int fed : graph.fed()) {
-      result_.layouts[at(fed)] = backend.input_layout(graph.values()[at(fed)]);
-    }
-    for (const Node& node : graph.nodes()) {
-      for (int input : node.inputs) readers_[at(input)].push_back(&node);
-    }
+/// Divides the nodes into chains, each the longest that is a pattern: each inner value has one reader and is
+/// not asked for. A chain is listed where its last node stands: by then all that it reads exists. The other
+/// entries are empty.
+std::vector<Chain> find_chains(const Graph& graph, bool fuse) {
+  const auto number = [&](const Node* node) { return static_cast<std::size_t>(node - graph.nodes().data()); };
+  std::vector<Chain> readers(graph.values().size());  // per value, one entry per use
+  for (const Node& node : graph.nodes()) {
+    for (int input : node.inputs) readers[at(input)].push_back(&node);
   }
-
-  /// A chain is made where its last node stands: by then all that it reads exists.
-  Units make() && {
-    std::vector<Chain> ending_at(graph_.nodes().size());
-    for (const Node& node : graph_.nodes()) {
-      if (claimed_[number(node)]) continue;
-      Chain chain = options_.fuse ? chain_from(node) : Chain{&node};
-      for (const Node* each : chain) claimed_[number(*each)] = true;
-      ending_at[number(*chain.back())] = std::move(chain);
-    }
-    for (const Chain& chain : ending_at) make_chain(chain);
-    return std::move(result_);
-  }
-
- private:
-  static std::size_t at(int index) { return static_cast<std::size_t>(index); }
-  [[nodiscard]] std::size_t number(const Node& node) const {
-    return static_cast<std::size_t>(&node - graph_.nodes().data());
-  }
-
-  /// The longest chain from `first` that is a pattern: each inner value has one reader and is not asked for.
-  [[nodiscard]] Chain chain_from(const Node& first) const {
+  std::vector<bool> claimed(graph.nodes().size(), false);  // per node: already part of a chain
+  std::vector<Chain> ending_at(graph.nodes().size());
+  for (const Node& first : graph.nodes()) {
+    if (claimed[number(&first)]) continue;
     Chain chain{&first};
     std::size_t best = 1;
-    while (match(chain) != Match::none) {
+    while (fuse && match(chain) != Match::none) {
       if (match(chain) == Match::whole) best = chain.size();
       const int inner = chain.back()->output;
-      const auto& readers = readers_[at(inner)];
-      if (readers.size() != 1 || claimed_[number(*readers[0])] || graph_.is_prediction(inner)) break;
-      chain.push_back(readers[0]);
+      const Chain& next = readers[at(inner)];
+      if (next.size() != 1 || claimed[number(next[0])] || graph.is_prediction(inner)) break;
+      chain.push_back(next[0]);
     }
     chain.resize(best);
-    return chain;
+    for (const Node* node : chain) claimed[number(node)] = true;
+    ending_at[number(chain.back())] = chain;
   }
+  return ending_at;
+}
 
-  void make_chain(std::span<const Node* const> chain) {
-    while (!chain.empty()) {
-      std::size_t length = chain.size();
-      while (!try_make(chain.first(length))) --length;
-      chain = chain.subspan(length);
+Unit unit_of(std::span<const Node* const> nodes) {
+  Unit unit;
+  for (const Node* node : nodes) {
+    for (int input : node->inputs) {
+      if (input != unit.output) unit.inputs.push_back(input);
     }
+    unit.nodes.push_back(node);
+    unit.parameters.insert(unit.parameters.end(), node->parameters.begin(), node->parameters.end());
+    unit.states.insert(unit.states.end(), node->states.begin(), node->states.end());
+    unit.output = node->output;
   }
+  return unit;
+}
 
-  bool try_make(std::span<const Node* const> nodes) {
-    if (nodes.size() > 1 && match({nodes.begin(), nodes.end()}) != Match::whole) return false;
-    Unit unit = describe(nodes);
-    KernelRequest request{.graph = &graph_,
-                          .node = nodes[0],
-                          .fused = {nodes.begin() + 1, nodes.end()},
+/// Returns the unit of the longest start of `chain` for which the backend has a kernel.
+Unit longest_unit(std::span<const Node* const> chain, const Graph& graph, Backend& backend,
+                  const Units& earlier, bool training) {
+  for (std::size_t length = chain.size(); length > 0; --length) {
+    Unit unit = unit_of(chain.first(length));
+    if (length > 1 && match(unit.nodes) != Match::whole) continue;
+    KernelRequest request{.graph = &graph,
+                          .node = chain[0],
+                          .fused = {unit.nodes.begin() + 1, unit.nodes.end()},
                           .inputs = {},
-                          .training = options_.training};
-    for (int input : unit.inputs) request.inputs.push_back(result_.layouts[at(input)]);
-    unit.kernel = backend_.make(request);
-    if (unit.kernel == nullptr) {
-      if (nodes.size() > 1) return false;
-      throw Error(Fault::internal,
-                  fmt::format("backend '{}' has no kernel for node '{}'", backend_.name(), nodes[0]->name));
-    }
-    result_.layouts[at(unit.output)] = unit.kernel->output();
-    result_.units.push_back(std::move(unit));
-    return true;
+                          .training = training};
+    for (int input : unit.inputs) request.inputs.push_back(earlier.layouts[at(input)]);
+    unit.kernel = backend.make(request);
+    if (unit.kernel != nullptr) return unit;
   }
-
-  static Unit describe(std::span<const Node* const> nodes) {
-    Unit unit;
-    for (const Node* node : nodes) {
-      for (int input : node->inputs) {
-        if (input != unit.output) unit.inputs.push_back(input);
-      }
-      unit.nodes.push_back(node);
-      unit.parameters.insert(unit.parameters.end(), node->parameters.begin(), node->parameters.end());
-      unit.states.insert(unit.states.end(), node->states.begin(), node->states.end());
-      unit.output = node->output;
-    }
-    return unit;
-  }
-
-  const Graph& graph_;
-  Backend& backend_;
-  FusionOptions options_;
-  std::vector<std::vector<const Node*>> readers_;  ///< per value, one entry per use
-  std::vector<bool> claimed_;                      ///< per node: already part of a chain
-  Units result_;
-};
+  throw Error(Fault::internal,
+              fmt::format("backend '{}' has no kernel for node '{}'", backend.name(), chain[0]->name));
+}
 
 }  // namespace
 
 Units make_units(const Graph& graph, Backend& backend, const FusionOptions& options) {
-  return UnitMaker(graph, backend, options).make();
+  Units made;
+  made.layouts.resize(graph.values().size());
+  for (int fed : graph.fed()) made.layouts[at(fed)] = backend.input_layout(graph.values()[at(fed)]);
+  for (const Chain& chain : find_chains(graph, options.fuse)) {
+    for (std::span rest(chain); !rest.empty();) {
+      const Unit& unit = made.units.emplace_back(longest_unit(rest, graph, backend, made, options.training));
+      made.layouts[at(unit.output)] = unit.kernel->output();
+      rest = rest.subspan(unit.nodes.size());
+    }
+  }
+  return made;
 }
 
 }  // namespace lockstep::models

@@ -10,6 +10,9 @@
 
 namespace lockstep::models {
 
+/// Values, parameters and units are numbered by ints.
+inline std::size_t at(int index) { return static_cast<std::size_t>(index); }
+
 /// One kernel with the nodes it runs. Inputs, parameters and states are those of the first node, then those
 /// that the fused nodes add.
 struct Unit {

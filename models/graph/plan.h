@@ -12,9 +12,6 @@
 
 namespace lockstep::models {
 
-/// Values, parameters and units are numbered by ints.
-inline std::size_t at(int index) { return static_cast<std::size_t>(index); }
-
 /// Backward of one unit.
 struct BackwardStep {
   bool runs = false;  ///< some parameter lies at or before it, and the loss after it
