@@ -8,90 +8,41 @@
 namespace lockstep::models {
 namespace {
 
-/// Per value, the unit that makes it; -1: fed.
-std::vector<int> producers(const Graph& graph, const Units& units) {
-  std::vector<int> producer(graph.values().size(), -1);
-  for (std::size_t u = 0; u < units.units.size(); ++u)
-    producer[at(units.units[u].output)] = static_cast<int>(u);
-  return producer;
+/// Per value: it is fed, or a unit of another segment reads it.
+std::vector<bool> kept_values(const Graph& graph, const Units& units, const std::vector<int>& starts) {
+  std::vector<bool> kept(graph.values().size(), true);
+  std::vector<std::ptrdiff_t> made_in(graph.values().size(), -1);
+  for (int u = 0; u < std::ssize(units.units); ++u) {
+    const Unit& unit = units.units[at(u)];
+    const std::ptrdiff_t segment = std::ranges::upper_bound(starts, u) - starts.begin();
+    for (int input : unit.inputs) {
+      if (made_in[at(input)] != segment) kept[at(input)] = true;
+    }
+    made_in[at(unit.output)] = segment;
+    kept[at(unit.output)] = false;
+  }
+  return kept;
 }
 
-class TimelineMaker {
- public:
-  TimelineMaker(const Graph& graph, const Units& units, const std::vector<BackwardStep>& backward,
-                const std::vector<int>& starts)
-      : units_(units), backward_(backward), starts_(starts), segment_(units.units.size(), 0) {
-    int segment = -1;
-    for (int u = 0; u < count(); ++u) {
-      if (at(segment + 1) < starts.size() && starts[at(segment + 1)] == u) ++segment;
-      segment_[at(u)] = segment;
-    }
-    line_.again.assign(units.units.size(), -1);
-    line_.backward.assign(units.units.size(), -1);
-    line_.kept.assign(graph.values().size(), false);
-    const std::vector<int> producer = producers(graph, units);
-    for (std::size_t value = 0; value < producer.size(); ++value) line_.kept[value] = producer[value] < 0;
-    for (int u = 0; u < count(); ++u) {
-      for (int input : unit(u).inputs) {
-        const int from = producer[at(input)];
-        if (from >= 0 && segment_[at(from)] != segment_[at(u)]) line_.kept[at(input)] = true;
-      }
-    }
-    wanted_.assign(graph.values().size(), false);
-  }
-
-  Timeline make() && {
-    for (std::size_t segment = starts_.size(); segment-- > 0;) {
-      const int first = starts_[segment];
-      const int end = segment + 1 < starts_.size() ? starts_[segment + 1] : count();
-      if (segment + 1 < starts_.size()) add_forwards(first, end);
-      for (int u = end; u-- > first;) {
-        line_.backward[at(u)] = now();
-        line_.events.push_back({u, false});
-      }
-    }
-    return std::move(line_);
-  }
-
- private:
-  [[nodiscard]] int count() const { return static_cast<int>(units_.units.size()); }
-  [[nodiscard]] int now() const { return count() + static_cast<int>(line_.events.size()); }
-  [[nodiscard]] const Unit& unit(int u) const { return units_.units[at(u)]; }
-
-  /// Marks what backward of unit u reads.
-  void want_reads(int u) {
-    if (!backward_[at(u)].runs) return;
-    const Unit& each = unit(u);
-    if (each.kernel->backward_needs_output()) wanted_[at(each.output)] = true;
-    for (std::size_t i = 0; i < each.inputs.size(); ++i) {
-      if (each.kernel->backward_needs_input(static_cast<int>(i))) wanted_[at(each.inputs[i])] = true;
+/// Units of the segment [first, end) whose output or saved tensor backward or one of these units needs.
+std::vector<int> repeated_units(const Units& units, const std::vector<BackwardStep>& backward,
+                                const std::vector<bool>& kept, int first, int end) {
+  std::vector<bool> wanted(kept.size(), false);  // per value; its readers are visited before its producer
+  std::vector<int> repeated;
+  for (int u = end; u-- > first;) {
+    const Unit& unit = units.units[at(u)];
+    const bool runs = backward[at(u)].runs;
+    const bool is_read = wanted[at(unit.output)] || (runs && unit.kernel->backward_needs_output());
+    const bool repeats = (runs && unit.kernel->saved_bytes() > 0) || (is_read && !kept[at(unit.output)]);
+    if (repeats) repeated.push_back(u);
+    for (std::size_t i = 0; i < unit.inputs.size(); ++i) {
+      if (repeats || (runs && unit.kernel->backward_needs_input(static_cast<int>(i))))
+        wanted[at(unit.inputs[i])] = true;
     }
   }
-
-  /// Units of the segment [first, end) whose output or saved tensor backward or one of these units needs.
-  void add_forwards(int first, int end) {
-    for (int u = first; u < end; ++u) want_reads(u);
-    std::vector<int> repeated;
-    for (int u = end; u-- > first;) {
-      const bool saves = backward_[at(u)].runs && unit(u).kernel->saved_bytes() > 0;
-      const int output = unit(u).output;
-      if (!saves && (line_.kept[at(output)] || !wanted_[at(output)])) continue;
-      for (int input : unit(u).inputs) wanted_[at(input)] = true;
-      repeated.push_back(u);
-    }
-    for (std::size_t i = repeated.size(); i-- > 0;) {
-      line_.again[at(repeated[i])] = now();
-      line_.events.push_back({repeated[i], true});
-    }
-  }
-
-  const Units& units_;
-  const std::vector<BackwardStep>& backward_;
-  const std::vector<int>& starts_;
-  std::vector<int> segment_;  ///< per unit
-  std::vector<bool> wanted_;  ///< per value
-  Timeline line_;
-};
+  std::ranges::reverse(repeated);
+  return repeated;
+}
 
 /// Bytes that decide where to cut.
 struct Sizes {
@@ -101,7 +52,6 @@ struct Sizes {
 
 Sizes sizes_of(const Graph& graph, const Units& units) {
   const std::size_t count = units.units.size();
-  const std::vector<int> producer = producers(graph, units);
   std::vector<int> last_reader(graph.values().size(), -1);
   for (std::size_t u = 0; u < count; ++u) {
     for (int input : units.units[u].inputs) last_reader[at(input)] = static_cast<int>(u);
@@ -150,7 +100,24 @@ int Timeline::repeated() const noexcept {
 
 Timeline make_timeline(const Graph& graph, const Units& units, const std::vector<BackwardStep>& backward,
                        const std::vector<int>& starts) {
-  return TimelineMaker(graph, units, backward, starts).make();
+  const int count = static_cast<int>(units.units.size());
+  Timeline line;
+  line.again.assign(at(count), -1);
+  line.backward.assign(at(count), -1);
+  line.kept = kept_values(graph, units, starts);
+  const auto add_event = [&](int u, bool forward) {
+    (forward ? line.again : line.backward)[at(u)] = count + static_cast<int>(line.events.size());
+    line.events.push_back({u, forward});
+  };
+  for (std::size_t segment = starts.size(); segment-- > 0;) {
+    const bool is_last = segment + 1 == starts.size();
+    const int first = starts[segment], end = is_last ? count : starts[segment + 1];
+    if (!is_last) {
+      for (int u : repeated_units(units, backward, line.kept, first, end)) add_event(u, true);
+    }
+    for (int u = end; u-- > first;) add_event(u, false);
+  }
+  return line;
 }
 
 Timeline plan_recompute(const Graph& graph, const Units& units, const std::vector<BackwardStep>& backward) {
