@@ -148,7 +148,7 @@ class PlannedExecutor final : public Executor {
         counted[at(p)] = true;
       }
       const bool in_place = memory_.activation[at(unit.output)] == memory_.activation[at(unit.inputs[0])];
-      line.activation_bytes = (in_place ? 0 : bytes(unit.output)) + unit.kernel->saved_bytes();
+      line.activation_bytes = (in_place ? 0 : units_.bytes(unit.output)) + unit.kernel->saved_bytes();
       line.repeated = training_ && line_.again[u] >= 0;
       line.work = unit.kernel->work();
       lines.push_back(std::move(line));
@@ -217,9 +217,6 @@ class PlannedExecutor final : public Executor {
     return graph_.heads()[head].loss;
   }
   [[nodiscard]] const TensorLayout& layout(int value) const { return units_.layouts[at(value)]; }
-  [[nodiscard]] std::size_t bytes(int value) const {
-    return static_cast<std::size_t>(layout(value).stored_count()) * size_of(layout(value).dtype);
-  }
   [[nodiscard]] void* block(int index) const {
     return index < 0 ? nullptr : static_cast<std::byte*>(arena_.data()) + memory_.arena.offsets[at(index)];
   }

@@ -27,6 +27,10 @@ struct Unit {
 struct Units {
   std::vector<Unit> units;            ///< in a valid forward order
   std::vector<TensorLayout> layouts;  ///< per value; values inside a fused unit have none (an empty shape)
+
+  [[nodiscard]] std::size_t bytes(int value) const {
+    return static_cast<std::size_t>(layouts[at(value)].stored_count()) * size_of(layouts[at(value)].dtype);
+  }
 };
 
 struct FusionOptions {

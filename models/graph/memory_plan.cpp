@@ -55,10 +55,6 @@ class MemoryPlanner {
   [[nodiscard]] int again(int u) const { return training() ? line_.again[at(u)] : -1; }
   [[nodiscard]] const Unit& unit(int u) const { return units_.units[at(u)]; }
   [[nodiscard]] bool runs_backward(int u) const { return training() && backward_[at(u)].runs; }
-  [[nodiscard]] std::size_t bytes(int value) const {
-    const TensorLayout& layout = units_.layouts[at(value)];
-    return static_cast<std::size_t>(layout.stored_count()) * size_of(layout.dtype);
-  }
   void live_until(int index, int time) {
     Lifetime& block = plan_.blocks[at(index)];
     int& last = block.comes_back() ? block.later_last : block.last;
@@ -122,8 +118,8 @@ class MemoryPlanner {
     const int last = std::max(first, uses.last_forward);
     const int again_at = uses.producer < 0 ? -1 : again(uses.producer);
     if (again_at >= 0 && !line_.kept[at(value)])
-      return {bytes(value), first, last, again_at, uses.last_later};
-    return {bytes(value), first, std::max(last, uses.last_later)};
+      return {units_.bytes(value), first, last, again_at, uses.last_later};
+    return {units_.bytes(value), first, std::max(last, uses.last_later)};
   }
   int add_block(const Lifetime& life) {
     plan_.blocks.push_back(life);
@@ -145,7 +141,8 @@ class MemoryPlanner {
     if (!reuse_ || !each.kernel->in_place() || uses.producer < 0 || uses.readers != 1) return false;
     const bool repeats = again(u) >= 0;
     if (repeats != (again(uses.producer) >= 0) || (repeats && line_.kept[at(value)])) return false;
-    return !graph_.is_prediction(value) && !uses.in_backward && bytes(value) == bytes(each.output);
+    return !graph_.is_prediction(value) && !uses.in_backward &&
+           units_.bytes(value) == units_.bytes(each.output);
   }
 
   /// True when gradient `input` of unit u may overwrite the input itself: this backward is its last reader.
@@ -186,7 +183,7 @@ class MemoryPlanner {
       if (!gradient.wanted || gradient.add) continue;
       const int own = plan_.gradient[at(unit(u).output)];
       const int last = backward_time(uses_[at(value)].producer);
-      if (!joined && own >= 0 && bytes(value) == bytes(unit(u).output) &&
+      if (!joined && own >= 0 && units_.bytes(value) == units_.bytes(unit(u).output) &&
           unit(u).kernel->gradient_in_place(static_cast<int>(i))) {
         plan_.gradient[at(value)] = own;
         live_until(own, last);
@@ -195,7 +192,7 @@ class MemoryPlanner {
         plan_.gradient[at(value)] = plan_.activation[at(value)];
         live_until(plan_.gradient[at(value)], last);
       } else {
-        plan_.gradient[at(value)] = add_block({bytes(value), backward_time(u), last});
+        plan_.gradient[at(value)] = add_block({units_.bytes(value), backward_time(u), last});
       }
     }
   }

@@ -59,8 +59,7 @@ Sizes sizes_of(const Graph& graph, const Units& units) {
   Sizes sizes{std::vector<std::int64_t>(count), std::vector<std::int64_t>(count)};
   for (std::size_t u = 0; u < count; ++u) {
     const int output = units.units[u].output;
-    const TensorLayout& layout = units.layouts[at(output)];
-    const std::int64_t bytes = layout.stored_count() * static_cast<std::int64_t>(size_of(layout.dtype));
+    const auto bytes = static_cast<std::int64_t>(units.bytes(output));
     sizes.inner[u] = bytes + static_cast<std::int64_t>(units.units[u].kernel->saved_bytes());
     for (int after = static_cast<int>(u); after < last_reader[at(output)]; ++after)
       sizes.crossing[at(after)] += bytes;
