@@ -12,23 +12,15 @@ namespace lockstep::models {
 Shape target_shape(const OpSpec& loss, const Shape& prediction, const std::string& node) {
   if (const auto* op = std::get_if<BoxLoss>(&loss)) return {prediction[0], op->rows, boxes::kRowValues};
   if (!std::holds_alternative<SoftmaxCrossEntropy>(loss)) return prediction;
-  const auto& extents = prediction.extents();
-  switch (prediction.rank()) {
-    case 2:
-      return {extents[0]};
-    case 3:
-      return {extents[0], extents[1]};
-    case 4:
-      return {extents[0], extents[2], extents[3]};
-    case 5:
-      return {extents[0], extents[2], extents[3], extents[4]};
-    default:
-      throw Error(
-          Fault::config,
-          fmt::format("node '{}': cross-entropy expects logits of shape [N, K], [N, T, K], [N, K, H, W] or "
-                      "[N, K, D, H, W], got {}",
-                      node, prediction.text()));
-  }
+  if (prediction.rank() < 2 || prediction.rank() > 5)
+    throw Error(
+        Fault::config,
+        fmt::format("node '{}': cross-entropy expects logits of shape [N, K], [N, T, K], [N, K, H, W] or "
+                    "[N, K, D, H, W], got {}",
+                    node, prediction.text()));
+  auto extents = prediction.extents();
+  extents.erase(extents.begin() + (prediction.rank() == 3 ? 2 : 1));  // the axis K
+  return Shape(std::move(extents));
 }
 
 bool is_loss(const OpSpec& spec) noexcept {
