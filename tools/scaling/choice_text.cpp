@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <map>
 
 #include "launch/shell_text.h"
 #include "tools/scaling/choice.h"
@@ -38,29 +39,20 @@ std::string set_options(const Study& study, const Point& point) {
 }
 
 std::string standing_text(const Candidate& candidate) {
+  static const std::map<Standing, std::string> kTexts{
+      {Standing::no_faster, "dropped: saves under 10 % of a step"},
+      {Standing::diverged, "rejected: diverged"},
+      {Standing::ended_early, "rejected: far behind, and ended early"},
+      {Standing::worse, "rejected: the gap is too large"},
+      {Standing::missed, "rejected: missed the target"},
+      {Standing::not_sooner, "rejected: saves under 10 % of the time"},
+      {Standing::undecided, "undecided"},
+      {Standing::approved, "approved"}};
   const std::string& failure = candidate.point->failure;
-  switch (candidate.standing) {
-    case Standing::failed:
-      return "dropped: " + failure.substr(0, failure.find('\n'));
-    case Standing::no_faster:
-      if (has_idle_compressor(*candidate.point)) return "dropped: the compressor is not applied";
-      return "dropped: saves under 10 % of a step";
-    case Standing::diverged:
-      return "rejected: diverged";
-    case Standing::ended_early:
-      return "rejected: far behind, and ended early";
-    case Standing::worse:
-      return "rejected: the gap is too large";
-    case Standing::missed:
-      return "rejected: missed the target";
-    case Standing::not_sooner:
-      return "rejected: saves under 10 % of the time";
-    case Standing::approved:
-      return "approved";
-    case Standing::undecided:
-      break;
-  }
-  return "undecided";
+  if (candidate.standing == Standing::failed) return "dropped: " + failure.substr(0, failure.find('\n'));
+  if (candidate.standing == Standing::no_faster && has_idle_compressor(*candidate.point))
+    return "dropped: the compressor is not applied";
+  return kTexts.at(candidate.standing);
 }
 
 std::string result_text(const Study& study, const Candidate& candidate) {

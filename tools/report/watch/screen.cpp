@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <map>
 #include <set>
 #include <sstream>
 #include <string_view>
@@ -225,25 +226,12 @@ class Overview {
 }  // namespace
 
 Text short_state(RunState state) {
-  switch (state) {
-    case RunState::queued:
-      return {"queued", Style::yellow};
-    case RunState::starting:
-      return {"starting", Style::yellow};
-    case RunState::running:
-      return {"running", Style::green};
-    case RunState::stalled:
-      return {"stalled", Style::yellow};
-    case RunState::silent:
-      return {"silent", Style::red};
-    case RunState::stopped:
-      return {"stopped", Style::yellow};
-    case RunState::failed:
-      return {"failed", Style::red};
-    case RunState::done:
-      break;
-  }
-  return {"done", Style::green};
+  static const std::map<RunState, Text> kTexts{
+      {RunState::queued, {"queued", Style::yellow}},  {RunState::starting, {"starting", Style::yellow}},
+      {RunState::running, {"running", Style::green}}, {RunState::stalled, {"stalled", Style::yellow}},
+      {RunState::silent, {"silent", Style::red}},     {RunState::stopped, {"stopped", Style::yellow}},
+      {RunState::failed, {"failed", Style::red}},     {RunState::done, {"done", Style::green}}};
+  return kTexts.at(state);
 }
 
 std::vector<ScreenLine> screen_of(const RunView& view, const Display& display) {
