@@ -51,13 +51,15 @@ bool describes_job(const std::string& name) {
 
 /// Returns a command that runs sbatch without the variables of a surrounding job. sbatch would pass them on,
 /// and the new job's srun would read them as options.
-std::vector<std::string> sbatch_command() {
+std::vector<std::string> sbatch_command(const std::vector<std::string>& flags, const std::string& file) {
   std::vector<std::string> words{"env", "-u", "SLURM_NTASKS", "-u", "SLURM_NPROCS"};
   const bool is_in_job = std::getenv("SLURM_JOB_ID") != nullptr;
   for (char** entry = environ; is_in_job && *entry != nullptr; ++entry)
     if (const std::string name(*entry, std::strcspn(*entry, "=")); describes_job(name))
       words.insert(words.end(), {"-u", name});
   words.emplace_back("sbatch");
+  words.insert(words.end(), flags.begin(), flags.end());
+  words.push_back(file);
   return words;
 }
 
@@ -137,11 +139,9 @@ std::string submit(const std::string& script, const std::vector<std::string>& fl
   constexpr double kPatience_s = 60;
   need_sbatch();
   const ScriptFile file(script);
-  std::vector<std::string> words = sbatch_command();
-  words.emplace_back("--parsable");
-  words.insert(words.end(), flags.begin(), flags.end());
-  words.push_back(file.name());
-  std::optional<CommandOutput> answer = command_output(words, kPatience_s);
+  std::vector<std::string> parsable = flags;
+  parsable.insert(parsable.begin(), "--parsable");
+  std::optional<CommandOutput> answer = command_output(sbatch_command(parsable, file.name()), kPatience_s);
   if (!answer)
     throw Error(Fault::config, "sbatch did not respond within 60 s",
                 "check with squeue whether the job was queued before submitting it again");
@@ -156,10 +156,7 @@ std::string submit(const std::string& script, const std::vector<std::string>& fl
 int submit_passthrough(const std::string& script, const std::vector<std::string>& flags) {
   need_sbatch();
   const ScriptFile file(script);
-  std::vector<std::string> words = sbatch_command();
-  words.insert(words.end(), flags.begin(), flags.end());
-  words.push_back(file.name());
-  return Subprocess(words).wait();
+  return Subprocess(sbatch_command(flags, file.name())).wait();
 }
 
 }  // namespace lockstep::slurm
