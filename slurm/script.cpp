@@ -2,6 +2,7 @@
 // which are the same for all jobs. Those parts only call Slurm; supervisor/ makes the decisions.
 #include <script_parts.h>
 
+#include "core/text.h"
 #include "launch/shell_text.h"
 #include "slurm/allocation.h"
 #include "slurm/container_lines.h"
@@ -123,10 +124,8 @@ void add_directives(const Job& job, Script& script) {
 }
 
 std::string setting_words(const std::vector<std::string>& settings) {
-  std::string words;
-  for (const std::string& setting : settings)
-    words += (words.empty() ? "--set " : " --set ") + launch::shell_quote(setting);
-  return words;
+  return join_texts(settings, " ",
+                    [](const std::string& each) { return "--set " + launch::shell_quote(each); });
 }
 
 /// Each argument is preceded by a space.

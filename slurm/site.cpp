@@ -17,6 +17,7 @@
 #include "core/error.h"
 #include "core/system/command_output.h"
 #include "core/system/subprocess.h"
+#include "core/text.h"
 #include "launch/ranks/allocation.h"
 
 namespace lockstep::slurm {
@@ -29,8 +30,7 @@ CommandOutput ask(const std::vector<std::string>& words) {
 
 /// From "1234" or "1234;CLUSTER", as sbatch prints it on a line of its own beside its warnings.
 std::string job_number(const std::string& text) {
-  std::istringstream lines(text);
-  for (std::string line; std::getline(lines, line);) {
+  for (const std::string& line : list_items(text, '\n')) {
     if (!line.empty() && std::isdigit(static_cast<unsigned char>(line[0])) != 0)
       return line.substr(0, line.find(';'));
   }
@@ -117,8 +117,7 @@ PartitionShape inspect_partition(const std::string& partition, const std::string
   if (!partition.empty()) query.push_back("--partition=" + partition);
   PartitionShape shape;
   std::string chosen;
-  std::istringstream lines(ask(query).text);
-  for (std::string line; std::getline(lines, line);) {
+  for (const std::string& line : list_items(ask(query).text, '\n')) {
     std::string name, resources;
     int cpus = 0;
     if (!(std::istringstream(line) >> name >> cpus >> resources)) continue;

@@ -8,6 +8,7 @@
 #include "core/device/trace.h"
 #include "core/error.h"
 #include "core/round_up.h"
+#include "core/text.h"
 #include "core/vector/vector.h"
 #include "models/graph/fusion.h"
 #include "models/graph/plan.h"
@@ -17,12 +18,7 @@ namespace {
 
 /// "conv2d+batch_norm+relu"
 std::string ops_of(const Unit& unit) {
-  std::string ops;
-  for (const Node* node : unit.nodes) {
-    if (!ops.empty()) ops += '+';
-    ops += op_name(node->spec);
-  }
-  return ops;
+  return join_texts(unit.nodes, "+", [](const Node* node) { return op_name(node->spec); });
 }
 
 Trace::Span span_of(const Pass& pass, const std::string& what, const Unit& unit, Stream& stream) {

@@ -4,7 +4,6 @@
 #include <cstddef>
 #include <iterator>
 #include <optional>
-#include <sstream>
 
 #include "core/device/backends.h"
 #include "core/system/command_output.h"
@@ -47,9 +46,8 @@ std::string complaint(const std::string& identity, const std::vector<GpuHealth>&
 
 /// The driver's lines about GPUs with a problem. A healthy node sends nothing to the other ranks.
 std::string unhealthy_gpus() {
-  std::istringstream lines(ask_driver());
   std::string kept;
-  for (std::string line; std::getline(lines, line);)
+  for (const std::string& line : list_items(ask_driver(), '\n'))
     for (const GpuHealth& gpu : read_gpu_health(line))
       if (gpu.throttled || !gpu.errors.empty()) kept += line + "\n";
   return kept;

@@ -10,7 +10,6 @@
 #include <fstream>
 #include <map>
 #include <set>
-#include <sstream>
 #include <thread>
 #include <utility>
 
@@ -72,12 +71,10 @@ std::string node_description(RankRecord& record, bool uses_gpu) {
 
 /// The GPUs that a rank may select from the list `visible`.
 std::set<std::string> selectable_gpus(const std::string& visible, int index) {
-  std::set<std::string> gpus;
-  std::istringstream names(visible);
-  int at = 0;
-  for (std::string name; std::getline(names, name, ','); ++at)
-    if (index < 0 || at == index) gpus.insert(name);
-  return gpus;
+  const std::vector<std::string> names = list_items(visible);
+  if (index < 0) return {names.begin(), names.end()};
+  if (index >= std::ssize(names)) return {};
+  return {names[static_cast<std::size_t>(index)]};
 }
 
 /// Whether `next` is the number after `number`, with the same zero padding.

@@ -8,9 +8,9 @@
 #include <charconv>
 #include <chrono>
 #include <cmath>
-#include <sstream>
 
 #include "core/system/input_file.h"
+#include "core/text.h"
 #include "tools/report/statistics.h"
 #include "tools/report/stored_run.h"
 #include "trainer/files/run_file_names.h"
@@ -39,10 +39,7 @@ std::vector<std::string> last_lines(const std::string& path, std::streamoff byte
   const std::streamoff size = file.seekg(0, std::ios::end).tellg();
   std::string text(static_cast<std::size_t>(std::clamp<std::streamoff>(size, 0, bytes)), '\0');
   file.seekg(size - std::ssize(text)).read(text.data(), std::ssize(text));
-  std::vector<std::string> lines;
-  std::istringstream stream(text);
-  for (std::string line; std::getline(stream, line);) lines.push_back(line);
-  return lines;
+  return list_items(text, '\n');
 }
 
 /// What a terminal would show of each line: progress bars overwrite theirs.
