@@ -13,13 +13,6 @@ namespace lockstep::report {
 
 namespace {
 
-/// One figure of both sides.
-struct Figure {
-  std::string name;
-  std::vector<double> before, after;
-  [[nodiscard]] bool known() const { return !before.empty() && !after.empty(); }
-};
-
 std::vector<double> values_of(const Side& side, const std::string& name) {
   std::vector<double> values;
   for (const RunRecord& run : side.runs)
@@ -78,15 +71,16 @@ std::string value_words(const std::string& name, const Estimate& difference, con
                                        : ": the difference is not statistically significant.");
 }
 
-void add(const Figure& figure, const Side& before, const Side& after, Comparison& all) {
-  const bool speed = figure.name == kSpeed;
-  const Estimate change =
-      speed ? ratio_of_means(figure.before, figure.after) : difference_of_means(figure.before, figure.after);
-  all.table.rows.push_back({figure.name, means_text(figure.before, before), means_text(figure.after, after),
+/// Adds the figure `name`, if both sides have it.
+void add_figure(const std::string& name, const Side& before, const Side& after, Comparison& all) {
+  const std::vector<double> from = values_of(before, name), to = values_of(after, name);
+  if (from.empty() || to.empty()) return;
+  const bool speed = name == kSpeed;
+  const Estimate change = speed ? ratio_of_means(from, to) : difference_of_means(from, to);
+  all.table.rows.push_back({name, means_text(from, before), means_text(to, after),
                             speed ? "ratio " + interval_text(change, false) : interval_text(change, true),
                             verdict_of(change, speed ? 1 : 0)});
-  all.words.push_back(speed ? speed_words(change, before, after)
-                            : value_words(figure.name, change, before, after));
+  all.words.push_back(speed ? speed_words(change, before, after) : value_words(name, change, before, after));
 }
 
 /// Runs that share a seed and all settings are no independent ones.
@@ -162,12 +156,8 @@ Comparison compared(const Side& all_before, const Side& all_after) {
     for (const RunRecord& run : side->runs)
       for (const auto& [name, value] : run.results)
         if (name != kSpeed) names.insert(name);
-  std::vector<std::string> order{kSpeed};
-  order.insert(order.end(), names.begin(), names.end());
-  for (const std::string& name : order) {
-    const Figure figure{name, values_of(before, name), values_of(after, name)};
-    if (figure.known()) add(figure, before, after, all);
-  }
+  add_figure(kSpeed, before, after, all);
+  for (const std::string& name : names) add_figure(name, before, after, all);
   for (const Side* side : {&before, &after}) warn_of_copies(*side, all);
   return all;
 }
