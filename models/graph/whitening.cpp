@@ -30,20 +30,15 @@ struct Patches {
   [[nodiscard]] std::int64_t length() const { return channels * rows * cols; }
   [[nodiscard]] std::int64_t an_image() const { return (height - rows + 1) * (width - cols + 1); }
 
-  /// Calls each(patch) for all patches of an image.
-  template <class Each>
-  void visit(const float* image, Numbers& patch, const Each& each) const {
-    for (std::int64_t place = 0; place < an_image(); ++place) {
-      const std::int64_t top = place / (width - cols + 1), left = place % (width - cols + 1);
-      auto next = patch.begin();
-      for (std::int64_t i = 0; i < channels * rows; ++i) {
-        const float* row = image + (i / rows * height + top + i % rows) * width + left;
-        next = std::copy_n(row, cols, next);
-      }
-      each(patch);
+  /// Copies patch number `place` of an image.
+  void read(const float* image, std::int64_t place, Numbers& patch) const {
+    const std::int64_t top = place / (width - cols + 1), left = place % (width - cols + 1);
+    auto next = patch.begin();
+    for (std::int64_t i = 0; i < channels * rows; ++i) {
+      const float* row = image + (i / rows * height + top + i % rows) * width + left;
+      next = std::copy_n(row, cols, next);
     }
   }
-
   std::int64_t channels, height, width, rows, cols;
 };
 
@@ -53,12 +48,13 @@ Matrix covariance(const Patches& patches, std::span<const float> samples) {
   Matrix products(size);
   Numbers mean(size), patch(size);
   for (std::size_t from = 0; from + image <= samples.size(); from += image) {
-    patches.visit(samples.data() + from, patch, [&](const Numbers& values) {
+    for (std::int64_t place = 0; place < patches.an_image(); ++place) {
+      patches.read(samples.data() + from, place, patch);
       for (std::size_t row = 0; row < size; ++row) {
-        mean[row] += values[row];
-        for (std::size_t col = 0; col <= row; ++col) products.at(row, col) += values[row] * values[col];
+        mean[row] += patch[row];
+        for (std::size_t col = 0; col <= row; ++col) products.at(row, col) += patch[row] * patch[col];
       }
-    });
+    }
   }
   const std::size_t images = samples.size() / image;
   const double count = static_cast<double>(images) * static_cast<double>(patches.an_image());
