@@ -75,13 +75,10 @@ double Backend::seconds_of(const std::function<void()>& enqueue, Stream& stream)
 }
 
 std::unique_ptr<Backend> make_backend(std::string_view name, const BackendOptions& options) {
-  std::vector<std::string> names;
-  for (const Row& row : kBackends) {
+  for (const Row& row : kBackends)
     if (row.name == name) return row.make(options);
-    names.emplace_back(row.name);
-  }
   throw Error(Fault::config, fmt::format("unknown backend '{}'", name),
-              fmt::format("use one of: {}", fmt::join(names, ", ")));
+              fmt::format("use one of: {}", fmt::join(backend_names(), ", ")));
 }
 
 std::vector<std::pair<std::string, std::string>> cuda_libraries() {
