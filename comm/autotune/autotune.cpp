@@ -56,8 +56,6 @@ std::vector<std::int64_t> bucket_sizes(const TuneTask& task) {
   return {std::begin(kBuckets), std::end(kBuckets)};
 }
 
-bool faster(const TuneRow& a, const TuneRow& b) { return a.step_s < b.step_s; }
-
 std::vector<TuneRow> predictions(const CostModel& model, const Topology& topology, const TuneTask& task,
                                  bool reach) {
   std::vector<TuneRow> rows;
@@ -74,7 +72,7 @@ std::vector<TuneRow> predictions(const CostModel& model, const Topology& topolog
                                                  task.first_bucket_bytes, sum_s)});
     }
   }
-  std::stable_sort(rows.begin(), rows.end(), faster);
+  std::ranges::stable_sort(rows, {}, &TuneRow::step_s);
   return rows;
 }
 
@@ -108,13 +106,11 @@ Choice measured_choice(World& world, const TuneTask& task) {
       measure_costs(world, {task.device, task.transport, task.deadline_s, without_plan(task, reach)});
   Choice choice;
   for (const TuneRow& row : predictions(model, topology, task, reach)) {
-    const bool seen = std::any_of(choice.rows.begin(), choice.rows.end(),
-                                  [&](const TuneRow& each) { return each.schedule == row.schedule; });
-    if (!seen) choice.rows.push_back(row);
+    if (std::ranges::count(choice.rows, row.schedule, &TuneRow::schedule) == 0) choice.rows.push_back(row);
   }
   const std::size_t measured = std::min(kMeasured, choice.rows.size());
   for (std::size_t i = 0; i < measured; ++i) verify(world, model, topology, task, choice.rows[i]);
-  std::stable_sort(choice.rows.begin(), choice.rows.begin() + static_cast<std::ptrdiff_t>(measured), faster);
+  std::ranges::stable_sort(std::span(choice.rows).first(measured), {}, &TuneRow::step_s);
   choice.schedule = choice.rows.front().schedule;
   choice.bucket_bytes = choice.rows.front().bucket_bytes;
   return choice;
