@@ -35,9 +35,7 @@ std::string cell(const Schedule& schedule, int ranks) {
 
 /// Array lengths that leave the busiest node, 4 nodes of 4 ranks.
 std::string across_nodes(const Schedule& schedule) {
-  std::vector<int> nodes;
-  for (int rank = 0; rank < 16; ++rank) nodes.push_back(rank / 4);
-  const Topology topology(nodes);
+  const Topology topology = Topology::in_blocks(16, 4);
   std::vector<std::int64_t> leaving(4);
   for (int rank = 0; rank < 16; ++rank) {
     for (const Round& round : schedule.plan(rank, topology, kCount).rounds) {
