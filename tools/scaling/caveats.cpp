@@ -8,6 +8,7 @@
 #include <map>
 #include <set>
 
+#include "core/text.h"
 #include "tools/scaling/bottleneck.h"
 #include "tools/scaling/plan.h"
 #include "tools/scaling/script_study.h"
@@ -75,12 +76,10 @@ void add_mixed_hardware(const Study& study, std::vector<std::string>& disclosure
     for (const std::string& kind : study.points[at].placement.hardware)
       sizes[kind].insert(study.points[at].ranks);
   if (sizes.size() < 2) return;
-  std::vector<std::string> kinds;
-  kinds.reserve(sizes.size());
-  for (const auto& [kind, ranks] : sizes)
-    kinds.push_back(fmt::format("{} (ranks: {})", kind, fmt::join(ranks, ", ")));
-  disclosures.push_back(
-      fmt::format("Speed-ups compare different kinds of node: {}.", fmt::join(kinds, "; ")));
+  const auto text = [](const auto& kind) {
+    return fmt::format("{} (ranks: {})", kind.first, fmt::join(kind.second, ", "));
+  };
+  disclosures.push_back("Speed-ups compare different kinds of node: " + join_texts(sizes, "; ", text) + ".");
 }
 
 void add_missing_points(const Study& study, std::vector<std::string>& caveats) {

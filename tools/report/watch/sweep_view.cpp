@@ -7,6 +7,7 @@
 #include <filesystem>
 #include <map>
 
+#include "core/text.h"
 #include "tools/report/diagnosis_text.h"
 #include "tools/report/watch/screen.h"
 
@@ -26,11 +27,9 @@ std::string task_figures(const RunView& task) {
 std::vector<ScreenLine> sweep_screen(const std::string& directory, const std::vector<RunView>& tasks) {
   std::map<std::string, int> counts;
   for (const RunView& task : tasks) ++counts[short_state(task.state).text];
-  std::vector<std::string> states;
-  states.reserve(counts.size());
-  for (const auto& [state, count] : counts) states.push_back(fmt::format("{} {}", count, state));
+  const auto text = [](const auto& count) { return fmt::format("{} {}", count.second, count.first); };
   std::vector<ScreenLine> lines{
-      {{"sweep " + directory, Style::bold}, {fmt::format(": {}", fmt::join(states, ", "))}},
+      {{"sweep " + directory, Style::bold}, {": " + join_texts(counts, ", ", text)}},
       {{fmt::format("{:<8} {:>13} {:>10} {:>9} {:>8}  task", "state", "step", "loss", "ETA", "restarts"),
         Style::dim}}};
   for (const RunView& task : tasks) {
