@@ -34,12 +34,6 @@ bool is_host(const std::string& text) {
                               "0123456789._-") == std::string::npos;
 }
 
-std::string one_line(std::string text) {
-  std::replace_if(
-      text.begin(), text.end(), [](char c) { return c == '\n' || c == '\r'; }, ' ');
-  return text;
-}
-
 [[noreturn]] void refuse(const std::string& file) {
   throw Error(Fault::config, "cannot write the list of bad nodes '" + file + "': " + std::strerror(errno),
               "set XDG_STATE_HOME to a writable directory");
@@ -62,7 +56,9 @@ void record_bad_node(const std::string& host, const std::string& reason) {
   const std::string file = bad_nodes_file();
   std::error_code ignored;  // open() tells
   std::filesystem::create_directories(std::filesystem::path(file).parent_path(), ignored);
-  const std::string line = host + ' ' + std::to_string(std::time(nullptr)) + ' ' + one_line(reason) + '\n';
+  std::string line = host + ' ' + std::to_string(std::time(nullptr)) + ' ' + reason;
+  for (const char line_end : {'\n', '\r'}) std::ranges::replace(line, line_end, ' ');
+  line += '\n';
   // One write to the end: lines of several processes do not mix.
   const int list = ::open(file.c_str(), O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC | O_NONBLOCK, 0644);
   if (list < 0) refuse(file);
