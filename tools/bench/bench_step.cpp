@@ -15,16 +15,14 @@ namespace {
 /// A step this long averages out short disturbances, and repeating it would take minutes.
 constexpr double kLongStep_s = 1;
 
-/// Samples over rounds of the fastest of some repetitions.
-struct Series {
-  std::vector<double> rounds;
-  template <class Timed>
-  void round(int repetitions, const Timed& timed) {
-    double best = std::numeric_limits<double>::infinity();
-    for (int i = 0; i < repetitions; ++i) best = std::min(best, timed());
-    rounds.push_back(best);
-  }
-};
+/// Returns the shortest time of some repetitions.
+double fastest_s(int repetitions, const std::function<double()>& timed) {
+  double best = std::numeric_limits<double>::infinity();
+  for (int i = 0; i < repetitions; ++i) best = std::min(best, timed());
+  return best;
+}
+
+using Series = std::vector<double>;  ///< one time per round
 
 /// All kernels of one executor, forward and backward.
 struct KernelSeries {
@@ -33,21 +31,16 @@ struct KernelSeries {
   explicit KernelSeries(Rig& rig)
       : forward(static_cast<std::size_t>(rig.executor().kernels())), backward(forward.size()) {}
   void round(Rig& rig, int repetitions) {
-    for (std::size_t k = 0; k < forward.size(); ++k) {
-      const int number = static_cast<int>(k);
-      forward[k].round(repetitions, [&] { return (rig.*run)(number, false); });
-    }
-    for (std::size_t k = forward.size(); k-- > 0;) {
-      const int number = static_cast<int>(k);
-      backward[k].round(repetitions, [&] { return (rig.*run)(number, true); });
-    }
+    const auto kernel_s = [&](std::size_t k, bool is_backward) {
+      return fastest_s(repetitions, [&] { return (rig.*run)(static_cast<int>(k), is_backward); });
+    };
+    for (std::size_t k = 0; k < forward.size(); ++k) forward[k].push_back(kernel_s(k, false));
+    for (std::size_t k = forward.size(); k-- > 0;) backward[k].push_back(kernel_s(k, true));
     rig.step();  // kernels that overwrite gradients get fresh ones for the next round
   }
-  [[nodiscard]] double seconds(std::size_t k) const {
-    return median(forward[k].rounds) + median(backward[k].rounds);
-  }
+  [[nodiscard]] double seconds(std::size_t k) const { return median(forward[k]) + median(backward[k]); }
   [[nodiscard]] double seconds_in(std::size_t round, std::size_t k) const {
-    return forward[k].rounds[round] + backward[k].rounds[round];
+    return forward[k][round] + backward[k][round];
   }
 };
 
@@ -56,16 +49,16 @@ struct StepSeries {
   Series forward, backward, update;
   std::vector<double> steps;
   void round(Rig& rig, int repetitions) {
-    forward.round(repetitions, [&] { return rig.forward(); });
-    backward.round(repetitions, [&] { return rig.forward(), rig.backward(); });
-    update.round(repetitions, [&] { return rig.update(); });
-    steps.push_back(forward.rounds.back() + backward.rounds.back() + update.rounds.back());
+    forward.push_back(fastest_s(repetitions, [&] { return rig.forward(); }));
+    backward.push_back(fastest_s(repetitions, [&] { return rig.forward(), rig.backward(); }));
+    update.push_back(fastest_s(repetitions, [&] { return rig.update(); }));
+    steps.push_back(forward.back() + backward.back() + update.back());
   }
   void report_to(StepBench& bench) const {
     bench.step_s = median(steps);
-    bench.forward_s = median(forward.rounds);
-    bench.backward_s = median(backward.rounds);
-    bench.update_s = median(update.rounds);
+    bench.forward_s = median(forward);
+    bench.backward_s = median(backward);
+    bench.update_s = median(update);
     bench.step_min_s = *std::ranges::min_element(steps);
     bench.step_max_s = *std::ranges::max_element(steps);
   }
@@ -114,9 +107,8 @@ double measure_peak(models::Backend& backend, const StepBenchOptions& options) {
     builder.loss(models::MeanSquaredError{});
     const models::Graph graph = std::move(builder).finish();
     Rig rig(graph, backend, options, {.fuse = false, .reuse_memory = false});
-    Series series;
-    series.round(2 * options.repetitions + 2, [&] { return rig.kernel(1, false); });
-    peak = std::max(peak, rig.executor().report()[1].work.forward_flops / series.rounds[0]);
+    const double seconds = fastest_s(2 * options.repetitions + 2, [&] { return rig.kernel(1, false); });
+    peak = std::max(peak, rig.executor().report()[1].work.forward_flops / seconds);
   }
   return peak;
 }
@@ -173,8 +165,7 @@ StepBench bench_step(const models::Graph& graph, models::Backend& backend, const
 
   steps.report_to(bench);
   for (std::size_t k = 0; k < report.size(); ++k) {
-    bench.kernels.push_back(
-        {report[k], median(kernels.forward[k].rounds), median(kernels.backward[k].rounds)});
+    bench.kernels.push_back({report[k], median(kernels.forward[k]), median(kernels.backward[k])});
     bench.step_flops += report[k].work.forward_flops + report[k].work.backward_flops;
   }
   measure_alone(bench, alone, single, products);
