@@ -10,6 +10,9 @@
 
 namespace lockstep::models {
 
+/// Values, parameters and units are numbered by ints.
+inline std::size_t at(int index) { return static_cast<std::size_t>(index); }
+
 /// One kernel with the nodes it runs. Inputs, parameters and states are those of the first node, then those
 /// that the fused nodes add.
 struct Unit {
@@ -24,6 +27,10 @@ struct Unit {
 struct Units {
   std::vector<Unit> units;            ///< in a valid forward order
   std::vector<TensorLayout> layouts;  ///< per value; values inside a fused unit have none (an empty shape)
+
+  [[nodiscard]] std::size_t bytes(int value) const {
+    return static_cast<std::size_t>(layouts[at(value)].stored_count()) * size_of(layouts[at(value)].dtype);
+  }
 };
 
 struct FusionOptions {
