@@ -1,6 +1,7 @@
 """Fixtures for the tests of PyTorch models. LOCKSTEP_PROGRAM names the executable, LOCKSTEP_DEVICE
 cpu or cuda."""
 
+import gc
 import os
 import subprocess
 import warnings
@@ -24,6 +25,20 @@ elif DEVICE != "cuda":
     collect_ignore = ["gpu/test_gpu_train.py"]
 
 pytest.register_assert_rewrite("checked", "harness")
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_collection():
+    """Keeps the garbage collector away from the imported libraries, which saves a third of the time
+    that they take to import."""
+    gc.disable()
+    yield
+    gc.freeze()
+    gc.enable()
+
+
+def pytest_unconfigure():
+    gc.unfreeze()  # otherwise Triton reports leaks at exit
 
 
 def selects_whole_files(config):

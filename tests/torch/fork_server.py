@@ -1,5 +1,5 @@
-"""A stand-in for the Python interpreter that saves the import of PyTorch, which takes longer than
-most tests.
+"""A stand-in for the Python interpreter that saves the import of PyTorch and of Lockstep's package,
+which take longer than most tests. Tests of what happens during those imports use the real one.
 
 The client passes its arguments, environment and standard streams to a fork of the server, and exits
 with its status. It does not forward signals, so tests of signals use the real interpreter.
@@ -10,6 +10,7 @@ import contextlib
 import ctypes
 import fcntl
 import gc
+import importlib
 import marshal
 import multiprocessing
 import os
@@ -31,6 +32,24 @@ launcher = [int(os.environ["PMI_FD"])] if "PMI_FD" in os.environ else []
 socket.send_fds(server, [marshal.dumps((sys.argv[1:], dict(os.environ), os.getcwd(), blocked))], [0, 1, 2, *launcher])
 sys.exit(server.recv(1)[0])
 """
+
+
+def import_lockstep():
+    """Imports the modules that every launch needs, from where the program under test has them."""
+    from conftest import PROGRAM
+
+    sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
+    for name in "_run.launcher", "_train.frontend", "_loop.optimizer":
+        importlib.import_module(f"lockstep.{name}")
+    del sys.path[0]
+
+
+def forget_lockstep_unless_it_has(script):
+    """A frozen job launches its own copy of the package, which must then be imported."""
+    package = sys.modules["lockstep"].__path__[0]
+    if script.endswith("/_launch.py") and os.path.dirname(script) != package:
+        for name in [name for name in sys.modules if name.partition(".")[0] == "lockstep"]:
+            del sys.modules[name]
 
 
 def run_script(client):
@@ -55,8 +74,12 @@ def run_script(client):
     torch = sys.modules["torch"]
     torch.set_num_threads(torch.get_num_threads())
     atexit._clear()  # they are the test's, and `lockstep run` calls a script's
+    forget_lockstep_unless_it_has(sys.argv[0])
     try:
-        runpy.run_path(sys.argv[0], run_name="__main__")
+        if sys.argv[0] == "-c":
+            exec(sys.argv.pop(1), {"__name__": "__main__"})
+        else:
+            runpy.run_path(sys.argv[0], run_name="__main__")
         sys.exit(0)
     except SystemExit as ending:
         if "PMI_FD" in environment:  # MPICH disconnects from the launcher in an exit handler
@@ -67,12 +90,17 @@ def run_script(client):
 
 
 def serve(listener):
-    import torch  # noqa: F401
+    # pytest's hook would examine each module that a fork imports.
+    sys.meta_path[:] = [each for each in sys.meta_path if "pytest" not in type(each).__module__]
+    gc.disable()
+    import torch._dynamo  # noqa: F401  (torch.optim imports it)
 
+    import_lockstep()
     multiprocessing.set_start_method(None, force=True)  # scripts would inherit the server's
     # Without the freeze, garbage collection in each fork would visit, and so copy, all objects of
     # the imported modules.
     gc.freeze()
+    gc.enable()
     clients = {}
     listener.settimeout(0.02)
     while multiprocessing.parent_process().is_alive():
@@ -117,7 +145,7 @@ def running(start_method):
 def preloading(library, *modules):
     """Runs a fork server like running(), with a preloaded library. A fork cannot preload a library,
     so this server is a new process that imports `modules`."""
-    code = f"import fork_server, sys, {', '.join(modules)}\n"
+    code = f"import gc; gc.disable()\nimport fork_server, sys, {', '.join(modules)}\n"
     code += (
         "with fork_server.running('fork') as python: print(python, flush=True); "
         "sys.stdin.readline()"

@@ -29,8 +29,8 @@ IN_PASSES = """
 
 
 @pytest.mark.basic
-def test_calls_match_values_computed_locally(tmp_path):
-    run_checks(Path(__file__).with_name("horovod_checks.py"), tmp_path, 3)
+def test_calls_match_values_computed_locally(tmp_path, warm_python):
+    run_checks(Path(__file__).with_name("horovod_checks.py"), tmp_path, 3, warm_python)
 
 
 def test_calls_work_in_the_passes_of_train(project):

@@ -247,7 +247,7 @@ print([each.path for each in find_generators(Path.cwd(), function=script.module.
     assert "['function.module.order']" in launch([sys.executable, "-c", code], tmp_path)
 
 
-def test_evaluating_the_training_loader_keeps_the_size_of_its_batches(lockstep, tmp_path):
+def test_evaluating_the_training_loader_keeps_the_size_of_its_batches(lockstep, tmp_path, warm_python):
     (tmp_path / "net.py").write_text(
         "import lightning, torch\n"
         "from torch.utils.data import DataLoader\n"
@@ -264,4 +264,5 @@ def test_evaluating_the_training_loader_keeps_the_size_of_its_batches(lockstep, 
         "    def configure_optimizers(self): return torch.optim.SGD(self.parameters(), 0.1)\n"
         "def model(task): return Recurrent()\n"
     )
-    assert "samples 48" in lockstep("train", "net.py", "--set", "train.epochs=1", ranks=2)
+    settings = "--set=train.epochs=1", f"--set=model.torch.python={warm_python}"
+    assert "samples 48" in lockstep("train", "net.py", *settings, ranks=2)

@@ -3,7 +3,6 @@ rejected."""
 
 import re
 import shlex
-import sys
 
 import pytest
 import torch
@@ -400,7 +399,7 @@ def test_an_average_that_checkpoints_lack_is_reported(tmp_path, python_for_check
         )
 
 
-def test_the_weights_that_a_pruned_lstm_computes_are_no_average(tmp_path):
+def test_the_weights_that_a_pruned_lstm_computes_are_no_average(tmp_path, warm_python):
     probe = f"""if True:
     import torch, torch.nn.utils.prune
     from lockstep._base.held_tensors import weight_copies
@@ -409,7 +408,7 @@ def test_the_weights_that_a_pruned_lstm_computes_are_no_average(tmp_path):
     with torch.no_grad(): model(torch.ones(2, 8))
     print("copies:", list(weight_copies({str(tmp_path)!r}, model, {{}})))
     """
-    assert "copies: []" in launch([sys.executable, "-c", probe], tmp_path)
+    assert "copies: []" in launch([warm_python, "-c", probe], tmp_path)
 
 
 def test_an_average_in_the_extra_state_survives_a_resume(tmp_path, python_for_check):  # noqa: F811
@@ -428,10 +427,10 @@ def test_an_average_in_the_extra_state_survives_a_resume(tmp_path, python_for_ch
     assert not project.warnings()
 
 
-def test_the_manual_lists_the_hooks_and_attributes(tmp_path):
+def test_the_manual_lists_the_hooks_and_attributes(tmp_path, warm_python):
     source = (ROOT / "python/lockstep/_train/recipe/lightning_trainer.py").read_text()
     attributes = re.findall(r'"(\w+)"', source[source.index("values: dict[str, Callable") :])
     code = "from lockstep._train.recipe.lightning_hooks import CALLED; print(*CALLED)"
     page = (ROOT / "docs/reference/lightning.md").read_text()
-    names = attributes + launch([sys.executable, "-c", code], tmp_path).split()
+    names = attributes + launch([warm_python, "-c", code], tmp_path).split()
     assert len(names) > 40 and [name for name in names if f"`{name}`" not in page] == []

@@ -16,9 +16,9 @@ def without_torch(code, directory, ranks=2, status=0):
     return launch([sys.executable, "-c", prelude + code], directory, ranks, status)
 
 
-def run_checks(script, directory, ranks):
+def run_checks(script, directory, ranks, python=sys.executable):
     output = launch(
-        [sys.executable, script, DEVICE, ROOT / "examples/own_loop/gan.py"], directory, ranks
+        [python, script, DEVICE, ROOT / "examples/own_loop/gan.py"], directory, ranks
     )
     assert re.findall(r"(?:passed|omitted) (\w+)", output) == re.findall(
         r"^def (check_\w+)", script.read_text(), re.M
@@ -31,8 +31,8 @@ def test_own_loop_matches_single_process_pytorch(ranks, tmp_path):
 
 
 @pytest.mark.basic
-def test_sync_batch_norm_and_drifting_replicas(tmp_path):
-    run_checks(CHECKS.with_name("own_loop_replicas.py"), tmp_path, 3)
+def test_sync_batch_norm_and_drifting_replicas(tmp_path, warm_python):
+    run_checks(CHECKS.with_name("own_loop_replicas.py"), tmp_path, 3, warm_python)
 
 
 def test_import_loads_neither_torch_nor_the_library(tmp_path):
@@ -137,7 +137,7 @@ def test_a_launcher_that_does_not_fit_mpi_is_found_after_mpi4py_has_started_it(t
     )
 
 
-def test_small_and_large_gradients_leave_a_bucket_with_the_same_bits(tmp_path):
+def test_small_and_large_gradients_leave_a_bucket_with_the_same_bits(tmp_path, warm_python):
     code = """
 import torch
 from lockstep._base.buckets import VALUES_PER_CALL, Bucket
@@ -148,4 +148,4 @@ for size in 7, 4 * VALUES_PER_CALL:
         Bucket(gradients, [memory.data_ptr()], memory.device).unpack(gradients, factor)
         assert torch.equal(gradients["weight"], expected), size
 """
-    launch([sys.executable, "-c", code], tmp_path)
+    launch([warm_python, "-c", code], tmp_path)

@@ -128,8 +128,9 @@ def test_state_of_an_own_loop_has_the_choice(scripts):
     scripts.run(*overrides(SLOW), "train.py", 18, ranks=2)
 
 
-def test_trial_passes_of_the_trainer_do_not_change_the_training(tmp_path):
+def test_trial_passes_of_the_trainer_do_not_change_the_training(tmp_path, warm_python):
     def hashes(*settings):
+        settings += (f"model.torch.python={warm_python}",)
         options = overrides(["train.steps=3", "batch.global=16", *settings])
         log = launch([PROGRAM, "train", "net.py", *options], tmp_path, ranks=2)
         return selected(log), re.findall(r"\b[0-9a-f]{16}\b", log)

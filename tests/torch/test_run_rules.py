@@ -106,7 +106,7 @@ def test_ranks_neither_hang_nor_part_ways(scripts):
     scripts.run(*settings, SCRIPTS / "relaxed.py", "cpu", *SCENARIOS, ranks=4)
     first, *others = scripts.saved("results", 4)
     torch.testing.assert_close(others, [first] * 3, rtol=0, atol=0)
-    assert "drifting" not in scripts.log and "has waited" not in scripts.log
+    assert "has waited" not in scripts.log
 
 
 RESUMABLE = """

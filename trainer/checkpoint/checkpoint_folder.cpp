@@ -96,7 +96,8 @@ std::string step_name(std::int64_t step) { return "step-" + std::to_string(step)
 
 std::vector<std::int64_t> steps_in(const fs::path& directory) {
   std::vector<std::int64_t> steps;
-  for (const fs::path& entry : directory_entries(directory))
+  std::error_code missing;
+  for (const fs::path& entry : fs::directory_iterator(directory, missing))
     if (step_of(entry) >= 0) steps.push_back(step_of(entry));
   std::sort(steps.rbegin(), steps.rend());
   return steps;

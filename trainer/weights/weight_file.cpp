@@ -35,11 +35,14 @@ bool is_checkpoint(const fs::path& folder) {
 std::vector<std::string> models_ending_in(const fs::path& folder,
                                           std::initializer_list<std::string_view> endings) {
   std::vector<std::string> found;
-  for (const std::string path : directory_entries(folder)) {
+  std::error_code unknown;
+  for (const fs::directory_entry& entry : fs::directory_iterator(folder, unknown)) {
+    const std::string path = entry.path().string();
     const bool matches =
         std::ranges::any_of(endings, [&](std::string_view ending) { return path.ends_with(ending); });
     if (matches && index_of_shard(path).empty()) found.push_back(path);
   }
+  std::ranges::sort(found);
   return found;
 }
 

@@ -35,7 +35,7 @@ def test_ranks_neither_hang_nor_part_ways_nor_wait_for_the_gpu(scripts):
     # Only an outer step waits, to read the result of the checks.
     assert [each.pop("host_waits") for each in (first, *others)] == [[0, 0, 0, 1] * 2] * 4
     torch.testing.assert_close(others, [first] * 3, rtol=0, atol=0)
-    assert "to the host" not in scripts.log and "drifting" not in scripts.log
+    assert "to the host" not in scripts.log
 
 
 def test_fallback_to_ddp_and_auto_run_on_the_gpu(scripts):

@@ -176,10 +176,10 @@ def loaded_weights():
 
 
 def uneven_inputs():
+    """This can only hang, because join() broadcasts the weights."""
     model, optimizer = start(nn.BatchNorm1d(48))
     with model.join():
         train(model, optimizer, 5 + 2 * rank)
-    return state(model)[0]
 
 
 def host_waits():

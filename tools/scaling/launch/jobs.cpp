@@ -13,7 +13,6 @@
 #include <thread>
 
 #include "core/system/exit_codes.h"
-#include "core/system/input_file.h"
 #include "core/system/output.h"
 #include "core/system/slurm_queue.h"
 #include "launch/shell_text.h"
@@ -86,9 +85,10 @@ std::optional<bool> is_queued(const QueuedJob& job) {
 /// By record file; includes the jobs of node counts that this command does not name.
 std::map<fs::path, QueuedJob> queued_jobs(const std::string& folder) {
   std::map<fs::path, QueuedJob> queued;
-  for (const fs::path& entry : directory_entries(fs::path(folder) / "jobs", "ranks-")) {
+  std::error_code none;
+  for (const fs::path& entry : fs::directory_iterator(fs::path(folder) / "jobs", none)) {
     QueuedJob job;
-    std::ifstream(entry) >> job.id >> job.cluster;
+    if (entry.filename().string().starts_with("ranks-")) std::ifstream(entry) >> job.id >> job.cluster;
     if (job.id.empty()) continue;
     const std::optional<bool> active = is_queued(job);
     if (!active)
