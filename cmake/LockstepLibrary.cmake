@@ -4,7 +4,16 @@
 # - Third-party headers are precompiled.
 # - Only HOT sources, which loop over tensor elements or input bytes or run in every step, get the full optimisation of a release build.
 
-set(LOCKSTEP_UNITY_SIZE 104 CACHE STRING "Sources per translation unit; with many cores, fewer build faster")
+# Large units take the least CPU time, but a unit of 104 sources is an eighth of the build, so more cores need smaller ones.
+include(ProcessorCount)
+ProcessorCount(cores)
+set(unity_size 104)
+if(cores GREATER_EQUAL 16)
+  set(unity_size 26)
+elseif(cores GREATER_EQUAL 8)
+  set(unity_size 52)
+endif()
+set(LOCKSTEP_UNITY_SIZE ${unity_size} CACHE STRING "Sources per translation unit")
 set(LOCKSTEP_COMMON_HEADERS
     <algorithm> <array> <atomic> <charconv> <chrono> <cmath> <condition_variable> <deque> <filesystem> <fstream> <functional> <map>
     <memory> <mutex> <numeric> <optional> <set> <span> <sstream> <string> <thread> <variant> <vector> <spdlog/fmt/fmt.h>)

@@ -44,10 +44,12 @@ def import_lockstep():
     del sys.path[0]
 
 
-def forget_lockstep_unless_it_has(script):
-    """A frozen job launches its own copy of the package, which must then be imported."""
+def forget_lockstep_if_needed(script, *arguments):
+    """A frozen job launches its own copy of the package, and the reference of `lockstep check` must
+    run without the training code."""
     package = sys.modules["lockstep"].__path__[0]
-    if script.endswith("/_launch.py") and os.path.dirname(script) != package:
+    is_copy = script.endswith("/_launch.py") and os.path.dirname(script) != package
+    if is_copy or "check-reference" in arguments:
         for name in [name for name in sys.modules if name.partition(".")[0] == "lockstep"]:
             del sys.modules[name]
 
@@ -74,12 +76,13 @@ def run_script(client):
     torch = sys.modules["torch"]
     torch.set_num_threads(torch.get_num_threads())
     atexit._clear()  # they are the test's, and `lockstep run` calls a script's
-    forget_lockstep_unless_it_has(sys.argv[0])
+    forget_lockstep_if_needed(*sys.argv)
     try:
         if sys.argv[0] == "-c":
             exec(sys.argv.pop(1), {"__name__": "__main__"})
         else:
             runpy.run_path(sys.argv[0], run_name="__main__")
+        atexit._run_exitfuncs()
         sys.exit(0)
     except SystemExit as ending:
         if "PMI_FD" in environment:  # MPICH disconnects from the launcher in an exit handler
