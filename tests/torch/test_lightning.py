@@ -247,7 +247,9 @@ print([each.path for each in find_generators(Path.cwd(), function=script.module.
     assert "['function.module.order']" in launch([sys.executable, "-c", code], tmp_path)
 
 
-def test_evaluating_the_training_loader_keeps_the_size_of_its_batches(lockstep, tmp_path, warm_python):
+def test_evaluating_the_training_loader_keeps_the_size_of_its_batches(
+    lockstep, tmp_path, warm_python
+):
     (tmp_path / "net.py").write_text(
         "import lightning, torch\n"
         "from torch.utils.data import DataLoader\n"

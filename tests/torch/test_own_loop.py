@@ -17,9 +17,7 @@ def without_torch(code, directory, ranks=2, status=0):
 
 
 def run_checks(script, directory, ranks, python=sys.executable):
-    output = launch(
-        [python, script, DEVICE, ROOT / "examples/own_loop/gan.py"], directory, ranks
-    )
+    output = launch([python, script, DEVICE, ROOT / "examples/own_loop/gan.py"], directory, ranks)
     assert re.findall(r"(?:passed|omitted) (\w+)", output) == re.findall(
         r"^def (check_\w+)", script.read_text(), re.M
     )
