@@ -5,13 +5,12 @@
 # - Only HOT sources, which loop over tensor elements or input bytes or run in every step, get the full optimisation of a release build.
 
 # Large units take the least CPU time, but a unit of 104 sources is an eighth of the build, so more cores need smaller ones.
+# The smaller size is that of the sanitizer presets, so CI compiles both.
 include(ProcessorCount)
 ProcessorCount(cores)
 set(unity_size 104)
-if(cores GREATER_EQUAL 16)
-  set(unity_size 26)
-elseif(cores GREATER_EQUAL 8)
-  set(unity_size 52)
+if(cores GREATER_EQUAL 8)
+  set(unity_size 36)
 endif()
 set(LOCKSTEP_UNITY_SIZE ${unity_size} CACHE STRING "Sources per translation unit")
 set(LOCKSTEP_COMMON_HEADERS
