@@ -113,7 +113,9 @@ def test_model_file_equals_a_simulation(project):
 
 
 @pytest.mark.parametrize(
-    ("own", "built_in"), [("TopK", ["topk", "compress.topk.density=0.01"]), ("Sign", ["ef_sign"])]
+    ("own", "built_in"),
+    [("TopK", ["topk", "compress.topk.density=0.01"]), ("Sign", ["ef_sign"])],
+    ids=["TopK", "Sign"],
 )
 def test_class_reaches_the_loss_of_the_built_in_compressor(project, own, built_in):
     """The built-in top-k needs the density of the class, because its default is ten times that."""
@@ -137,8 +139,9 @@ def test_class_reaches_the_loss_of_the_built_in_compressor(project, own, built_i
         project.train(*settings, run=(run := f"{name[-4:]}-{seed}"), ranks=3)
         return project.read(f"{run}/evaluation.json")["eval"]["loss"]
 
-    expected = [loss(seed, *built_in) for seed in range(3)]
-    found = [loss(seed, f"mine.py:{own}", FEEDBACK) for seed in range(3)]
+    seeds = range(1 if own == "TopK" else 3)  # an equality needs no sample
+    expected = [loss(seed, *built_in) for seed in seeds]
+    found = [loss(seed, f"mine.py:{own}", FEEDBACK) for seed in seeds]
     assert max(expected) < 0.5  # it begins at 1.1
     if own == "TopK":
         assert found == pytest.approx(expected, abs=1e-4)

@@ -17,17 +17,15 @@ def without_torch(code, directory, ranks=2, status=0):
 
 
 def run_checks(script, directory, ranks, python=sys.executable):
-    output = launch(
-        [python, script, DEVICE, ROOT / "examples/own_loop/gan.py"], directory, ranks
-    )
+    output = launch([python, script, DEVICE, ROOT / "examples/own_loop/gan.py"], directory, ranks)
     assert re.findall(r"(?:passed|omitted) (\w+)", output) == re.findall(
         r"^def (check_\w+)", script.read_text(), re.M
     )
 
 
 @pytest.mark.parametrize("ranks", [1, 2, 3])
-def test_own_loop_matches_single_process_pytorch(ranks, tmp_path):
-    run_checks(CHECKS, tmp_path, ranks)
+def test_own_loop_matches_single_process_pytorch(ranks, tmp_path, warm_python):
+    run_checks(CHECKS, tmp_path, ranks, warm_python if ranks == 3 else sys.executable)
 
 
 @pytest.mark.basic

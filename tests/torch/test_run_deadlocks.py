@@ -11,6 +11,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
+import fork_server
 import pytest
 import torch.distributed as dist
 from conftest import PROGRAM, ROOT
@@ -272,7 +273,7 @@ def test_only_the_main_thread_creates_communicators(scripts, case):
     subprocess.run(["mpicc", "-shared", "-fPIC", "-o", library, source], check=True)
     options, code = THREADED[case]
     scripts.write(DDP_SCRIPT, code, "for _ in range(9): step()")
-    scripts.python = sys.executable
-    log = scripts.run(*options, ranks=2, env={"LD_PRELOAD": str(library)})
+    with fork_server.preloading(library, "torch._dynamo") as scripts.python:
+        log = scripts.run(*options, ranks=2)
     assert "MPI_Comm_idup on the main" in log and "MPI_Win_allocate_shared on the main" in log
     assert "another thread" not in log

@@ -2,7 +2,6 @@
 machine's speed."""
 
 import importlib
-import os
 import shutil
 import subprocess
 import sys
@@ -423,17 +422,16 @@ def test_status_has_the_load_that_nvml_reports(scripts):
     scripts.write(
         DDP_SCRIPT,
         """
+        import ctypes
         from lockstep._run.timing.monitor import Monitor
+        ctypes.CDLL("./libnvidia-ml.so.1")  # the loader now finds it by its soname
         uuid = "01234567-89ab-cdef-0123-456789abcde" + "f0"[rank]
         Monitor._find_facts = lambda self, _: self.facts.update(uuid=uuid)
         for _ in range(4):
             step()
         """,
     )
-    scripts.python = sys.executable  # the fork server has read the library path already
-    scripts.run(
-        ranks=2, env={"LD_LIBRARY_PATH": f"{scripts.path}:{os.environ.get('LD_LIBRARY_PATH', '')}"}
-    )
+    scripts.run(ranks=2)
     gpus = [each["gpu"] for each in scripts.read("status.json")["ranks"]]
     assert gpus == [{"utilisation": 0.75, "throttled": ["power", "thermal"]}, None]
 

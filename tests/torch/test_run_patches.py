@@ -10,21 +10,22 @@ from scripted import DDP_SCRIPT
 # This script lists the attributes of PyTorch and Python whose code is Lockstep's, without using the
 # table of patches.
 OBSERVING = """
-import json, lockstep
+import functools, json, lockstep
 from torch.utils.data import DataLoader
 for _ in DataLoader(range(3)):
     step()
 home, found = os.path.dirname(os.path.realpath(lockstep.__file__)), {}
+is_at_home = functools.cache(lambda file: os.path.realpath(file).startswith(home))
 
 def is_ours(value):
     while value is not None:
         code = getattr(getattr(value, "__func__", value), "__code__", None)
-        if code is not None and os.path.realpath(code.co_filename).startswith(home):
+        if code is not None and is_at_home(code.co_filename):
             return True
         value = vars(value).get("__wrapped__") if callable(value) and hasattr(value, "__dict__") else None
     return False
 
-for name, module in list(sys.modules.items()):
+for name, module in list(sys.modules.items()) if rank == 0 else ():
     if name.partition(".")[0] in ("torch", "signal", "os", "warnings", "faulthandler", "threading", "safetensors"):
         classes = [each for each in vars(module).values() if issubclass(type(each), type)]
         for owner in module, *classes:

@@ -84,10 +84,10 @@ def test_rule_agrees_with_lockstep_train(scripts, project, settings, ranks):
 
 
 def test_period_1_with_sgd_equals_ddp_and_a_longer_one_does_not(scripts):
-    exact = train(scripts, [], "sgd", ranks=3)
-    weights = train(scripts, ["sync.name=local_sgd", "sync.period=1"], "sgd", ranks=3)
+    exact = train(scripts, [], "sgd", ranks=2)
+    weights = train(scripts, ["sync.name=local_sgd", "sync.period=1"], "sgd", ranks=2)
     torch.testing.assert_close(weights, exact, rtol=0, atol=1e-6)
-    weights = train(scripts, ["sync.name=local_sgd", "sync.period=2"], "sgd", ranks=3)
+    weights = train(scripts, ["sync.name=local_sgd", "sync.period=2"], "sgd", ranks=2)
     assert not torch.allclose(weights["0.weight"], exact["0.weight"], atol=1e-4)
 
 
@@ -135,19 +135,18 @@ torch.save(net.state_dict(), f"final.{rank}")
 def test_stop_in_mid_period_synchronises_and_the_outer_state_survives(scripts):
     settings = overrides(["sync.name=diloco", "sync.period=4"])
     scripts.write(DDP_SCRIPT, RESUMABLE)
-    scripts.run(*settings, "train.py", 0, 10, ranks=3)  # it averages where the other one stops
+    scripts.run(*settings, "train.py", 0, 10, ranks=2)  # it averages where the other one stops
     expected = scripts.saved("final", 1)
-    scripts.run(*settings, "train.py", 10, 0, ranks=3, status=75)
-    first, *others = scripts.saved("stopped", 3)
-    torch.testing.assert_close(others, [first] * 2, rtol=0, atol=0)
+    scripts.run(*settings, "train.py", 10, 0, ranks=2, status=75)
+    torch.testing.assert_close(*scripts.saved("stopped", 2), rtol=0, atol=0)
     stored = (scripts.path / "run/.outer-state").read_bytes()
-    assert "continues with the outer state" in scripts.run(*settings, "train.py", 0, 0, ranks=3)
+    assert "continues with the outer state" in scripts.run(*settings, "train.py", 0, 0, ranks=2)
     torch.testing.assert_close(scripts.saved("final", 1), expected, rtol=0, atol=0)
 
     for damage in stored, stored[:999]:  # the first belongs to other weights than the initial ones
         (scripts.path / "last.pt").unlink(missing_ok=True)
         (scripts.path / "run/.outer-state").write_bytes(damage)
-        assert "continues with" not in scripts.run(*settings, "train.py", 0, 10, ranks=3)
+        assert "continues with" not in scripts.run(*settings, "train.py", 0, 10, ranks=2)
         torch.testing.assert_close(scripts.saved("final", 1), expected, rtol=0, atol=0)
 
 

@@ -339,6 +339,7 @@ def test_own_loop_follows_masters_falls_back_and_saves_on_rank_0(scripts):
     scripts.write(
         "import lockstep; lockstep.init(settings={'sync.name': 'diloco', 'sync.period': 50})",
         "PLACE = lockstep.rank(), lockstep.size()",
+        "import gc; gc.disable(); import torch._dynamo; gc.freeze(); gc.enable()  # imports faster",
         start,
         """
         class Divided(WithMaster):

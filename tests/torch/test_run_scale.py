@@ -13,6 +13,13 @@ import torch._dynamo  # torch.optim imports it; this way the fork server has it 
 from conftest import PROGRAM
 from scripted import DDP_SCRIPT
 
+MLP = """
+model: {name: mlp, mlp: {hidden: [32]}}
+data: {files: [noise.h5]}
+batch: {global: 16}
+train: {epochs: 8}
+"""
+
 
 @pytest.fixture(autouse=True)
 def script(tmp_path):
@@ -23,6 +30,16 @@ def script(tmp_path):
 def scale(lockstep, warm_python):
     options = ["--python", warm_python, "--repeat", "1", "--steps", "30", "--output", "study"]
     return lambda arguments, **more: lockstep("scale", *options, *arguments.split(), **more)
+
+
+@pytest.fixture
+def scale_mlp(lockstep, tmp_path):
+    """Studies a small built-in model."""
+    sizes = "--side=32 --channels=4 --classes=3 --train=128 --test=16".split()
+    lockstep("data", "generate", "noise_images", "--output=noise.h5", *sizes)
+    (tmp_path / "mlp.yaml").write_text(MLP)
+    options = "--repeat 1 --steps 30 --output study".split()
+    return lambda arguments: lockstep("scale", "mlp.yaml", *options, *arguments.split())
 
 
 def rows(tmp_path):
@@ -122,20 +139,17 @@ def test_bytes_of_a_scripts_own_methods_are_counted_or_absent(scale, tmp_path):
     assert "which the study sets" in scale("--ranks 2 --sweep seed=1,2 -- own.py {seed}", status=2)
 
 
-def test_busiest_rank_of_a_tree_and_its_time_on_the_link(lockstep, tmp_path):
-    settings = "model=mlp model.mlp.hidden=[32] allreduce.name=tree debug.link=1Gbit,0us".split()
-    options = "-n 4 --repeat 1 --steps 30 --output study".split()
-    lockstep("scale", "quickstart", *options, *(f"--set={each}" for each in settings))
+def test_busiest_rank_of_a_tree_and_its_time_on_the_link(scale_mlp, tmp_path):
+    scale_mlp("-n 4 --set allreduce.name=tree --set debug.link=1Gbit,0us")
     (row,) = rows(tmp_path)
     most, mean = float(row["wire_bytes_per_step"]), float(row["mean_wire_bytes_per_step"])
     assert most == pytest.approx(4 / 3 * mean, rel=0.01)
     assert 1 <= float(row["link_ms"]) / (1e3 * 8 * most / 1e9) < 2.1
 
 
-def test_steps_before_the_first_delayed_exchange_do_not_lower_the_bytes(lockstep, tmp_path):
-    settings = "model=mlp", "model.mlp.hidden=[32]", "allreduce.name=ring", "sync.name=delayed"
-    options = "-n 2 --repeat 1 --steps 30 --output study --sweep sync.delayed.steps=1,13".split()
-    lockstep("scale", "quickstart", *options, *(f"--set={each}" for each in settings))
+def test_steps_before_the_first_delayed_exchange_do_not_lower_the_bytes(scale_mlp, tmp_path):
+    settings = "--set allreduce.name=ring --set sync.name=delayed"
+    scale_mlp(f"-n 2 {settings} --sweep sync.delayed.steps=1,13")
     short, long = (float(row["wire_bytes_per_step"]) for row in rows(tmp_path))
     assert long == pytest.approx(short, rel=0.01)
 

@@ -4,8 +4,9 @@ import re
 
 import pytest
 import torch
+import torch.distributed.checkpoint  # for the fork server
 from harness import overrides
-from scripted import DDP_SCRIPT
+from scripted import DDP_SCRIPT, Scripts
 
 FSDP = """
 import sys, torch, torch.distributed as dist, torch.distributed.checkpoint as checkpoint
@@ -69,15 +70,22 @@ def percent_sent(scripts):
     return float(re.search(r"sends ([\d.]+) % of the bytes", scripts.log)[1])
 
 
+@pytest.fixture(scope="module")
+def exact(tmp_path_factory, warm_python):
+    """The weights of FSDP on four ranks, without any setting."""
+    scripts = Scripts(tmp_path_factory.mktemp("exact"), warm_python)
+    scripts.write(FSDP)
+    return train(scripts, [])
+
+
 @pytest.mark.basic
 @needs_compressible_fsdp
-def test_gradients_between_nodes_are_compressed(scripts):
+@pytest.mark.parametrize("variant", ["accumulated", "summed"])
+def test_gradients_between_nodes_are_compressed(scripts, exact, variant):
     scripts.write(FSDP)
-    exact = train(scripts, [], "summed")
-    for arguments in ["accumulated"], ["summed"]:
-        weights = train(scripts, [*WITHIN_NODES, "compress.name=int8"], *arguments)
-        assert 1e-6 < distance(weights, exact) < 3e-4 and percent_sent(scripts) < 28
-        assert not scripts.warnings()
+    weights = train(scripts, [*WITHIN_NODES, "compress.name=int8"], variant)
+    assert 1e-6 < distance(weights, exact) < 3e-4 and percent_sent(scripts) < 28
+    assert not scripts.warnings()
 
 
 @pytest.mark.basic
@@ -141,9 +149,8 @@ def test_the_log_names_what_the_new_mesh_breaks_before_the_script_fails(scripts)
     assert "own gradient norm, counts each value once per node" in note
 
 
-def test_sharding_within_nodes_keeps_the_result_and_the_checkpoint(scripts):
+def test_sharding_within_nodes_keeps_the_result_and_the_checkpoint(scripts, exact):
     scripts.write(FSDP)
-    exact = train(scripts, [])
     within = [*TWO_NODES, "fsdp.within_nodes=true"]
     assert distance(train(scripts, within), exact) < 1e-6
     assert "each of 2 nodes shards its own replica over 2 rank(s)" in scripts.log
@@ -156,8 +163,13 @@ def test_sharding_within_nodes_keeps_the_result_and_the_checkpoint(scripts):
     scripts.torchrun("train.py", "load", ranks=3)
     assert distance(scripts.saved("weights", 1)[0], weights) == 0
 
-    train(scripts, within, "hybrid")
+
+@needs_compressible_fsdp
+def test_hybrid_mesh_of_the_script_is_kept_and_compressed(scripts, exact):
+    scripts.write(FSDP)
+    weights = train(scripts, [*WITHIN_NODES, "compress.name=int8"], "hybrid")
     assert "the script's mesh (2, 2)" in scripts.warnings()[0]
+    assert 1e-6 < distance(weights, exact) < 3e-4 and percent_sent(scripts) < 28
 
 
 @pytest.mark.parametrize(

@@ -82,7 +82,8 @@ def test_script_that_cannot_be_local_sgd_is_warned_at_once(scripts, start):
 
 
 @pytest.mark.basic
-def test_supervision_causes_no_python_warning(lockstep, tmp_path):
+@pytest.mark.parametrize("ranks", [1, 2])
+def test_supervision_causes_no_python_warning(lockstep, tmp_path, ranks):
     """With the real interpreter, because the fork server has pytest's warning filters."""
     (tmp_path / "train.py").write_text(DDP_SCRIPT + "for _ in range(6): step()\ntime.sleep(0.5)")
-    assert "Warning" not in lockstep("run", "train.py", ranks=2)
+    assert "Warning" not in lockstep("run", "train.py", ranks=ranks)
