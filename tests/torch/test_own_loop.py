@@ -24,8 +24,8 @@ def run_checks(script, directory, ranks, python=sys.executable):
 
 
 @pytest.mark.parametrize("ranks", [1, 2, 3])
-def test_own_loop_matches_single_process_pytorch(ranks, tmp_path):
-    run_checks(CHECKS, tmp_path, ranks)
+def test_own_loop_matches_single_process_pytorch(ranks, tmp_path, warm_python):
+    run_checks(CHECKS, tmp_path, ranks, warm_python if ranks == 3 else sys.executable)
 
 
 @pytest.mark.basic
