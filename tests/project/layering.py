@@ -13,6 +13,7 @@ violation.
 """
 
 import ast
+import functools
 import graphlib
 import shutil
 import sys
@@ -34,8 +35,18 @@ def module_name(package, path):
     )
 
 
+@functools.cache  # the controls repeat all files but one or two
+def import_nodes(source):
+    return [
+        node
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, (ast.Import, ast.ImportFrom))
+        or (isinstance(node, ast.Call) and ast.unparse(node.func).endswith("import_module"))
+    ]
+
+
 def imported_names(path, parent, modules):
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in import_nodes(path.read_text()):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -44,9 +55,8 @@ def imported_names(path, parent, modules):
                 f"{source}.{each.name}" if f"{source}.{each.name}" in modules else source
                 for each in node.names
             )
-        elif isinstance(node, ast.Call) and ast.unparse(node.func).endswith("import_module"):
-            if isinstance(node.args[0], ast.Constant):
-                yield resolve_name(node.args[0].value, parent)
+        elif isinstance(node.args[0], ast.Constant):
+            yield resolve_name(node.args[0].value, parent)
 
 
 def import_graph(package):
