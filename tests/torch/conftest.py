@@ -1,6 +1,7 @@
 """Fixtures for the tests of PyTorch models. LOCKSTEP_PROGRAM names the executable, LOCKSTEP_DEVICE
 cpu or cuda."""
 
+import contextlib
 import gc
 import os
 import subprocess
@@ -157,10 +158,23 @@ def check(tmp_path, tmp_path_factory, preloaded_python):
     return run
 
 
-@pytest.fixture
-def project(tmp_path, warm_python):
-    from harness import Project
+@pytest.fixture(scope="session")
+def shared_residents(warm_python):
+    from resident import Residents
 
+    with contextlib.closing(Residents(warm_python)) as result:
+        yield result
+
+
+@pytest.fixture
+def project(request, tmp_path, warm_python):
+    """Tests that are marked `resident` share their ranks, so their net.py may patch nothing."""
+    from harness import Project
+    from resident import PartlyResidentProject
+
+    if request.node.get_closest_marker("resident") and DEVICE == "cpu":
+        residents = request.getfixturevalue("shared_residents")
+        return PartlyResidentProject(tmp_path, warm_python, residents)
     return Project(tmp_path, warm_python)
 
 

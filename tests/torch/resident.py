@@ -33,6 +33,7 @@ def serve(address):
                     os.dup2(log.fileno(), stream)
             for each in messages.notes, messages.findings, messages.recipe:
                 each.clear()
+            messages.warn_at_once.cache_clear()
             test.send(run_command(arguments))
     MPI.Finalize()
 
@@ -108,6 +109,27 @@ class ResidentProject(Project):
         self.log = log.read_text()
         assert succeeded, self.log
         return self.log
+
+
+class PartlyResidentProject(ResidentProject):
+    """Uses the residents for trainings and exports that must succeed.
+
+    A resume never gets ranks that the test has used, because their memory could hide what a
+    checkpoint lacks. `lockstep eval` needs a new process, because it would take the batch size of
+    the process's last training.
+    """
+
+    def __init__(self, path, python, residents):
+        super().__init__(path, python, residents)
+        self.used_jobs = set()
+
+    def __call__(self, *arguments, **options):
+        command, ranks = arguments[0], options.get("ranks", 1)
+        is_plain = command in ("train", "export") and options.keys() <= {"ranks"}
+        if not is_plain or ("--resume" in arguments and ranks in self.used_jobs):
+            return Project.__call__(self, *arguments, **options)
+        self.used_jobs.add(ranks)
+        return super().__call__(*arguments, ranks=ranks)
 
 
 if __name__ == "__main__":

@@ -45,6 +45,7 @@ def test_weights_equal_those_of_pytorch(project, plain, ranks, microbatch, recom
     assert_weights(project.weights(), plain.model, 1e-4)
 
 
+@pytest.mark.resident
 def test_default_loss_counts_tokens_and_export_loads_in_transformers(project):
     tokenizer = "class tokenizer: save_pretrained = lambda path: (path / 'tokenizer.json').touch()"
     project.write(LANGUAGE_MODEL, tokenizer, "def model(task): return llama()", net="architectures")
@@ -58,6 +59,7 @@ def test_default_loss_counts_tokens_and_export_loads_in_transformers(project):
     assert (project.path / "out/tokenizer.json").exists()
 
 
+@pytest.mark.resident
 def test_lora_with_reentrant_checkpointing_resumes_exactly_and_saves_only_adapters(project):
     h5py = pytest.importorskip("h5py")
     model = """
@@ -80,6 +82,7 @@ def test_lora_with_reentrant_checkpointing_resumes_exactly_and_saves_only_adapte
     assert "transformers could not load" in project("export", "run", "out/", status=2)
 
 
+@pytest.mark.resident
 def test_peft_adapters_are_exported_merged_or_alone(project):
     peft = pytest.importorskip("peft")
     model = (

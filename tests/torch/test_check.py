@@ -240,6 +240,7 @@ def test_a_comparison_that_noise_prevents_is_not_reported_as_agreement(project, 
         check(status=1) == only(resume="FAILED", comparison="skipped")
         and "even two runs of it differ" in project.log
     )
+    assert "even two uninterrupted runs" in project.log
 
 
 def test_findings_and_warnings_are_printed_once(project, check):

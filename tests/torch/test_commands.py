@@ -57,6 +57,7 @@ def test_the_task_has_shapes_and_typed_arguments(project):
     )
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_evaluation_counts_each_sample_once(project):
     project.write("""
@@ -77,6 +78,7 @@ def test_evaluation_counts_each_sample_once(project):
         assert result == pytest.approx(expected, rel=1e-5)
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize("metric, step", [("accuracy", 5), ("other", 20)])
 def test_the_best_checkpoint_follows_accuracy_or_else_the_loss(project, metric, step):
     project.write(
@@ -86,6 +88,7 @@ def test_the_best_checkpoint_follows_accuracy_or_else_the_loss(project, metric, 
     assert project.train("eval.every_steps=5")["best"]["step"] == step
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize("name, samples", [("val", 101), ("unusual", 84)])
 def test_the_evaluation_split_is_found(project, name, samples):
     project.write(
@@ -96,6 +99,7 @@ def test_the_evaluation_split_is_found(project, name, samples):
     assert "samples 101" in project("eval", "run", "--set", f"eval.split={name}")
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_predict_a_split_an_array_and_own_inputs(project):
     project.train()
@@ -161,6 +165,7 @@ def test_an_edited_or_deleted_file(project):
     assert project.resume("train.steps=22")["steps"] == 22
 
 
+@pytest.mark.resident
 def test_export_formats_load_again(project):
     safetensors = pytest.importorskip("safetensors.torch")
     project.write(
@@ -213,6 +218,7 @@ def test_a_file_with_two_models_needs_a_prefix(project):
     assert f"loss {plain.test_loss():.4f}" in project(*command, "--set", "init.prefix=teacher")
 
 
+@pytest.mark.resident
 def test_a_run_as_initial_weights_and_layers_that_the_config_freezes(project):
     plain = Plain(project)
     project.train(run="first")
@@ -292,6 +298,7 @@ def test_multi_label_targets(project, hdf5):
     )
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize("target", ["target", "mask"])
 def test_hdf5_fields_and_masks(project, target):
     model = "def model(task): return nn.Conv2d(3, 3, 1)"
@@ -309,6 +316,7 @@ def test_hdf5_fields_and_masks(project, target):
     assert ("rmse" if target == "target" else "iou") in summary["eval"]
 
 
+@pytest.mark.resident
 def test_generate_continues_the_training_text(project):
     (project.path / "text.txt").write_text("abcde" * 400)
     project("data", "import", "text", "--input", "text.txt", "--output", "text.h5")

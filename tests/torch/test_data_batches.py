@@ -47,6 +47,7 @@ def plain(project):
     return model
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize(
     "loader, header, totals",
     [
@@ -68,6 +69,7 @@ def test_the_log_counts_the_real_samples(project, loader, header, totals):
     ] == totals
 
 
+@pytest.mark.resident
 def test_a_summed_loss_is_the_sum_over_each_real_batch(project):
     write(
         project,
@@ -79,6 +81,7 @@ def test_a_summed_loss_is_the_sum_over_each_real_batch(project):
     assert_weights(project.weights(), plain(project))
 
 
+@pytest.mark.resident
 def test_a_small_microbatch_does_not_make_a_mean_look_like_a_sum(project):
     """On four samples, a mean over selected values may have the gradient of a sum by chance."""
     boxes = """
@@ -92,6 +95,7 @@ def test_a_small_microbatch_does_not_make_a_mean_look_like_a_sum(project):
     assert_weights(project.weights(), plain(project))
 
 
+@pytest.mark.resident
 def test_a_queue_is_checked_with_a_batch_that_the_run_has(project):
     queue = """
     class Queue(nn.Module):
@@ -139,6 +143,7 @@ def test_a_split_check_that_cannot_run_is_reported(project):
     assert "note     loss() was not checked: on a part of a batch, RuntimeError" in project.log
 
 
+@pytest.mark.resident
 def test_only_batch_norm_regroups_a_small_last_batch(project):
     """Batch norm rejects a single sample. Other models divide the last 3 samples into 2 and 1."""
     recording = """
@@ -162,6 +167,7 @@ def test_only_batch_norm_regroups_a_small_last_batch(project):
     )
 
 
+@pytest.mark.resident
 def test_parameters_are_initialised_from_the_first_global_batch(project):
     norm = """
     class ActNorm(nn.Module):

@@ -45,6 +45,7 @@ def test_rank_0_builds_the_cache_for_longer_than_the_deadline(project, monkeypat
     )
 
 
+@pytest.mark.resident
 def test_one_rank_opens_each_split_once_also_with_workers(project):
     project.write(CACHE, "WAIT = 0")
     project.train("model.torch.workers=2")
@@ -85,6 +86,7 @@ def test_a_useless_test_split_is_passed_over(project, test):
     )
 
 
+@pytest.mark.resident
 def test_the_choice_is_kept_and_a_real_test_split_is_not_passed_over(project):
     project.write(splits("[*zip(x, y)]"))
     project.train("train.steps=2", ranks=3)
@@ -93,6 +95,7 @@ def test_the_choice_is_kept_and_a_real_test_split_is_not_passed_over(project):
     assert project.train("train.steps=2", run="new")["eval"]["samples"] == 89
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize("test, samples", [("[*zip(x, y)]", 89), ("[*zip(-x, y * 0 - 1)]", 84)])
 def test_without_a_better_split_there_is_a_warning(project, test, samples):
     project.write(splits(test, None))
@@ -115,6 +118,7 @@ def test_the_same_files_under_another_transform_are_the_training_data(project):
     assert "'test' is the training data" in project.log
 
 
+@pytest.mark.resident
 def test_the_training_split_stands_in_without_its_partial_batch(project):
     project.write(splits(None, None))
     assert (
@@ -155,6 +159,7 @@ GENERATORS = """
 """
 
 
+@pytest.mark.resident
 def test_generators_of_a_dataset_differ_between_samples_and_resume_exactly(project):
     project.write(GENERATORS)
     settings = "train.reproducible=true", "batch.microbatch=3"
@@ -174,6 +179,7 @@ def test_generators_of_a_dataset_differ_between_samples_and_resume_exactly(proje
     )
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize(
     "generator",
     ["self.own.manual_seed(i)", "torch.Generator().manual_seed(self.own.initial_seed() + i)"],
@@ -189,6 +195,7 @@ def test_a_generator_that_is_seeded_by_index_keeps_its_values(project, generator
     assert_weights(project.weights(), Plain(project).train())
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize(
     "attributes, classes",
     [

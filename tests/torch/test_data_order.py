@@ -57,6 +57,7 @@ SAMPLERS = {
 }
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize(
     "kind", [pytest.param(kind, marks=[pytest.mark.basic] * ("own" in kind)) for kind in SAMPLERS]
 )
@@ -72,6 +73,7 @@ def test_a_sampler_gives_the_batches_of_a_data_loader(project, kind):
         assert_weights(weights, Plain(project).train())
 
 
+@pytest.mark.resident
 def test_a_distributed_sampler_does_not_shard_twice(project):
     project.write(
         IMPORTS, "def sampler(dataset): return data.DistributedSampler(dataset, 3, RANK, seed=4)"
@@ -136,6 +138,7 @@ SUM_AND_COUNT = (
 MEAN = "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1])"
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize("loss", ["", MEAN, SUM_AND_COUNT], ids=["default", "mean", "sum"])
 def test_a_batch_of_any_size_is_one_step(project, loss):
     project.write(IMPORTS, BUCKETS, loss)
@@ -150,6 +153,7 @@ def test_a_batch_of_any_size_is_one_step(project, loss):
     )
 
 
+@pytest.mark.resident
 def test_a_data_loader_brings_its_batches_its_collate_and_its_held_out_samples(project):
     loaders = """
         def doubled(samples): return torch.stack([2 * x for x, _ in samples]), torch.stack([y for _, y in samples])
@@ -178,6 +182,7 @@ STREAM = """
 """
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_a_stream_gives_the_batches_of_a_data_loader(project):
     project.write(IMPORTS, STREAM)
@@ -193,6 +198,7 @@ def test_a_stream_gives_the_batches_of_a_data_loader(project):
     assert "warning" not in log and "replaying each stream" in log
 
 
+@pytest.mark.resident
 def test_only_a_finite_stream_has_epochs(project):
     project.write(IMPORTS, STREAM, "Rows.__iter__ = lambda self: itertools.cycle(self.rows)")
     assert "set train.steps" in project.train(
@@ -204,6 +210,7 @@ def test_only_a_finite_stream_has_epochs(project):
     assert project.train("train.steps=0", "train.epochs=2", "data.tail=wrap")["steps"] == 16
 
 
+@pytest.mark.resident
 def test_endless_random_streams_are_the_same_on_any_ranks(project):
     endless = """
         def dataset(split): return ((x := torch.randn(6) + numpy.random.rand(), x[:3].argmax()) for _ in iter(int, 1))
@@ -232,6 +239,7 @@ SHARDS = """
 """
 
 
+@pytest.mark.resident
 def test_sharded_streams_are_read_by_one_rank_and_resume_on_any(project):
     project.write(IMPORTS, SHARDS, "del dataset")
     project.train("train.steps=9", "model.torch.workers=2", ranks=3)
@@ -302,6 +310,7 @@ def test_orders_that_cannot_work_are_errors(project, message, code):
     assert project.train(ranks=2, status=3).count(message) in (1, 2)
 
 
+@pytest.mark.resident
 def test_other_functions_with_these_names_are_left_alone(project):
     project.write("def sampler(model, steps): 1 / 0", "def stream(path): 1 / 0")
     project.train()

@@ -80,6 +80,7 @@ def simulate(project, optimizer, ranks, delay=1, source="own gradient"):
     return model
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize("ranks", [2, 3])
 @pytest.mark.parametrize("optimizer", ["sgd", "adamw", "muon"])
 def test_weights_equal_those_of_the_simulation(project, optimizer, ranks):
@@ -100,6 +101,7 @@ def test_weights_equal_those_of_the_simulation(project, optimizer, ranks):
             assert_weights(weights, simulate(project, optimizer, ranks, source=source), 1e-5)
 
 
+@pytest.mark.resident
 def test_bounded_staleness_adds_an_estimate_for_each_update_in_flight(project):
     project.write(NET)
     rule = f"sync={{name: bounded_staleness, bounded_staleness: {{warmup_steps: {WARM_UP}}}}}"
@@ -107,6 +109,7 @@ def test_bounded_staleness_adds_an_estimate_for_each_update_in_flight(project):
     assert_weights(project.weights(), simulate(project, "adamw", 2, delay=2), 1e-5)
 
 
+@pytest.mark.resident
 def test_own_optimizer_predicts_from_the_last_update_and_resumes(project):
     project.write(NET, OWN_OPTIMIZER)
     project.unset("optimizer", "rate")
@@ -118,6 +121,7 @@ def test_own_optimizer_predicts_from_the_last_update_and_resumes(project):
     assert hashes(project.resume(ranks=2)) == hashes(whole)
 
 
+@pytest.mark.resident
 def test_pass_that_changes_predicted_weights_stops_and_resumes_without_them(project):
     project.write("""
         def model(task):

@@ -33,6 +33,7 @@ def events(project, kind, key, run="run"):
     return [each[key] for each in project.read(f"{run}/metrics.jsonl") if each["event"] == kind]
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 @pytest.mark.parametrize("mode, step, ranks", [("max", 3, 3), ("min", 5, 1)])
 def test_best_checkpoint_follows_the_named_metric(project, mode, step, ranks):
@@ -42,6 +43,7 @@ def test_best_checkpoint_follows_the_named_metric(project, mode, step, ranks):
     assert f"best checkpoint by score={mode}\n" in project.log
 
 
+@pytest.mark.resident
 def test_patience_and_target_follow_the_named_metric(project):
     settings = script(project, SCORES)
     assert (
@@ -63,6 +65,7 @@ def test_other_criterion_at_resume_restarts_the_comparison(project):
     assert project.resume("train.steps=8", "eval.best=score=max")["best"]["step"] == 8
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize(
     "setting, message",
     [
@@ -80,12 +83,14 @@ def test_unknown_name_or_direction_is_reported_before_training(project, setting,
     assert (project.path / "run/checkpoints").exists() == ("scores" in setting)
 
 
+@pytest.mark.resident
 def test_report_ranks_runs_in_the_direction_of_their_metric(project):
     for run, score in ("high", 2), ("low", 1):
         project.train(*script(project, [score]), "eval.best=score=min", run=f"sweep/{run}")
     assert "Best: low (score: 1)" in project("report", "sweep")
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize(
     "mode, options",
     [
@@ -111,6 +116,7 @@ def test_plateau_equals_pytorch_across_a_resume_on_other_ranks(project, mode, op
     assert events(project, "step", "rate") == pytest.approx(expected, rel=1e-5)
 
 
+@pytest.mark.resident
 def test_plateau_evaluates_every_epoch_and_ignores_an_evaluation_that_only_ends_the_run(project):
     script(project, [1] * 22)
     settings = "eval.best=score=max", "rate_shape=plateau", "rate_shape.plateau.patience=0"

@@ -60,6 +60,7 @@ def test_counters_survive_a_step_that_one_replica_skips(project, rule):
     assert weights["2.copy"] > 12 and weights["2.count"] == 40001 * weights["2.copy"]
 
 
+@pytest.mark.resident
 def test_local_steps_do_not_average_integers_over_microbatches(project):
     project.write(COUNTING)
     project.train("sync.name=local_sgd", "sync.period=4", "batch.microbatch=2", ranks=2)
@@ -77,6 +78,7 @@ def test_large_buffers_that_change_late_are_reported(project):
     assert "2.rewritten" not in project.log and "2.mask" not in project.log
 
 
+@pytest.mark.resident
 def test_the_suggested_setting_saves_a_large_buffer(project):
     project.write(LATE)
     project.train("train.steps=12", 'model.torch.buffers=["2.table=first"]')
@@ -84,6 +86,7 @@ def test_the_suggested_setting_saves_a_large_buffer(project):
     assert_weights(project.weights(), Plain(project).train())
 
 
+@pytest.mark.resident
 def test_load_balancing_keeps_counters_statistics_and_weights(project):
     project.write(COUNTING, "def model(task): return network(Counting(), nn.BatchNorm1d(16))")
     project.train("batch.global=32", "batch.microbatch=4", run="even")

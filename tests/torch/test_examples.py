@@ -48,9 +48,11 @@ def read_rows(path):
 
 
 @pytest.mark.basic
-def test_fno_dry_run(lockstep, tmp_path):
+def test_fno_dry_run(lockstep, tmp_path, warm_python):
     copy_example("fno", tmp_path)
-    assert "FLOP" in lockstep("train", "fno.yaml", "--dry-run")
+    lockstep("data", "generate", "weather", "--train", 64, "--test", 8, "--output", "weather.h5")
+    python = f"model.torch.python={warm_python}"
+    assert "FLOP" in lockstep("train", "fno.yaml", "--dry-run", "--set", python)
     assert not (tmp_path / "runs").exists()
 
 

@@ -66,6 +66,7 @@ BLOCKS = (
 )
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 @pytest.mark.parametrize(
     "ranks, setting", [(1, "exchange.overlap=false"), (3, "optimizer.shard=true")]
@@ -100,6 +101,7 @@ def test_masked_labels_are_averaged_over_the_global_batch(project, loss, reprodu
     assert summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
 
 
+@pytest.mark.resident
 def test_a_mean_over_masked_labels_is_corrected_or_else_reported(project):
     project.write(
         MASKED, "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1])"
@@ -141,6 +143,7 @@ def test_real_targets_use_mse_and_biases_do_not_decay_by_default(project):
     assert_weights(project.weights(), plain.train(optimizer=adamw(groups)))
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_loss_of_a_derivative(project):
     project.write("""
@@ -170,6 +173,7 @@ def test_autocast(project, precision, dtype):
     assert_weights(project.weights(), Plain(project).train(autocast=dtype), 2e-3)
 
 
+@pytest.mark.resident
 def test_bfloat16_parameters_accumulate_updates_below_their_precision(project):
     project.write("""
         def model(task): return nn.ParameterList([torch.ones(8).bfloat16(), torch.ones(2, 4).t(), torch.ones(8).half()])
@@ -181,6 +185,7 @@ def test_bfloat16_parameters_accumulate_updates_below_their_precision(project):
     assert summary["eval"]["loss"] == pytest.approx(3 * expected[0].item(), abs=3e-3)
 
 
+@pytest.mark.resident
 def test_accumulation_and_clipping_send_no_more_bytes(project):
     project.write("def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1])")
     sent = project.train(run="once", ranks=2)["wire_bytes_total"]
@@ -199,6 +204,7 @@ def test_accumulation_and_clipping_send_no_more_bytes(project):
     assert_weights(project.weights(), plain.train(optimizer=optimizer))
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_recompute_runs_blocks_twice_with_the_same_result(project):
     project.write("""
@@ -257,6 +263,7 @@ def test_a_model_compiled_as_a_whole_keeps_its_names(project):
     assert_weights(project.weights(), expected)
 
 
+@pytest.mark.resident
 def test_a_gradient_after_its_all_reduce_is_an_error_unless_overlap_is_off(project):
     project.write("""
         from torch.utils.checkpoint import checkpoint

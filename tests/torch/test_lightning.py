@@ -1,7 +1,6 @@
 """A LightningModule trains as under Lightning's own Trainer."""
 
 import runpy
-import sys
 
 import fork_server
 import pytest
@@ -55,6 +54,7 @@ def quiet_trainer(**options):
     )
 
 
+@pytest.mark.resident
 @pytest.mark.filterwarnings("ignore")
 def test_weights_and_metrics_equal_those_of_the_trainer(project):
     project.write(MODULE)
@@ -83,6 +83,7 @@ def test_weights_and_metrics_equal_those_of_the_trainer(project):
         )
 
 
+@pytest.mark.resident
 def test_all_gather_trains_as_on_the_whole_batch(project):
     step = """
         def training_step(self, batch, batch_idx):
@@ -223,7 +224,7 @@ def test_a_metric_that_spans_epochs_gets_a_warning(project):
 
 
 def test_the_search_for_generators_finds_those_of_a_datamodule_but_none_of_the_interpreter(
-    tmp_path,
+    tmp_path, warm_python
 ):
     code = """
 import random, sys, types
@@ -244,10 +245,12 @@ define_dataset(script := Script(), has_files=False)
 script.module.dataset("train")
 print([each.path for each in find_generators(Path.cwd(), function=script.module.dataset)])
 """
-    assert "['function.module.order']" in launch([sys.executable, "-c", code], tmp_path)
+    assert "['function.module.order']" in launch([warm_python, "-c", code], tmp_path)
 
 
-def test_evaluating_the_training_loader_keeps_the_size_of_its_batches(lockstep, tmp_path, warm_python):
+def test_evaluating_the_training_loader_keeps_the_size_of_its_batches(
+    lockstep, tmp_path, warm_python
+):
     (tmp_path / "net.py").write_text(
         "import lightning, torch\n"
         "from torch.utils.data import DataLoader\n"

@@ -58,6 +58,7 @@ SHALLOW_AND_NESTED = """
 """
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_counters_resume_exactly_wherever_they_are_stored(project):
     project.write(COUNTERS)
@@ -68,6 +69,7 @@ def test_counters_resume_exactly_wherever_they_are_stored(project):
     assert_weights(project.weights(), Plain(project).train(10))
 
 
+@pytest.mark.resident
 def test_counters_advance_once_per_step_on_any_number_of_ranks(project):
     project.write(COUNTERS)
     project.train("train.steps=5", "batch.microbatch=2", ranks=2)
@@ -81,6 +83,7 @@ def test_a_rule_can_name_a_counter_that_the_first_pass_creates(project):
     assert "by_default.calls" in project.read("run/trials.json")["numbers"]
 
 
+@pytest.mark.resident
 def test_a_checkpoint_without_the_nested_counter_resumes_and_the_note_names_it(project):
     """Like those of release 0.4.0, it has only the shallow counter, and trials.json has no list of
     numbers."""

@@ -45,6 +45,7 @@ def rates(project):
     return [line["rate"] for line in project.read("run/metrics.jsonl") if line["event"] == "step"]
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_one_cycle_with_parameter_groups_resumes_on_other_ranks(project):
     project.write(ONE_CYCLE, INTERRUPTED)
@@ -58,6 +59,7 @@ def test_one_cycle_with_parameter_groups_resumes_on_other_ranks(project):
     assert_weights(project.weights(), plain_loop(project))
 
 
+@pytest.mark.resident
 def test_fused_adamw_gets_clipped_mean_gradients(project):
     project.write(ONE_CYCLE)
     project.train(
@@ -94,6 +96,7 @@ def test_resume_is_exact_under_other_rules(project, setting):
     assert "steps    8 to 20" in project.log
 
 
+@pytest.mark.resident
 def test_replicas_of_local_sgd_keep_their_own_momentum(project):
     project.write(
         "def optimizer(model): return torch.optim.SGD(model.parameters(), 0.05, momentum=0.9)"
@@ -113,6 +116,7 @@ def test_replicas_of_local_sgd_keep_their_own_momentum(project):
     assert_weights(project.weights(), replicas[0].model)
 
 
+@pytest.mark.resident
 def test_lbfgs_evaluates_the_global_batch_again(project):
     project.write(
         "def optimizer(model): return torch.optim.LBFGS(model.parameters(), 0.1, max_iter=3)"
@@ -179,6 +183,7 @@ def test_bfloat16_parameters_are_stepped_through_their_master_weights(project):
     assert project.weights()["bias"].item() == pytest.approx(0.98, abs=0.002)
 
 
+@pytest.mark.resident
 def test_plateau_scheduler_follows_the_evaluations_across_a_resume(project):
     scheduler = """
         def optimizer(model):
@@ -191,6 +196,7 @@ def test_plateau_scheduler_follows_the_evaluations_across_a_resume(project):
     assert rates(project) == pytest.approx([0.1] * 6 + [0.05] * 4 + [0.025] * 2)
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize("interval, steps", [("step", 2), ("epoch", 14)])
 def test_scheduler_steps_with_its_interval_and_frequency(project, interval, steps):
     project.write(f"""
@@ -203,6 +209,7 @@ def test_scheduler_steps_with_its_interval_and_frequency(project, interval, step
     assert rates(project) == pytest.approx([0.1 / 2 ** (step // steps) for step in range(STEPS)])
 
 
+@pytest.mark.resident
 def test_config_scales_the_rates_and_a_longer_run_follows_the_new_schedule(project):
     project.write("""
         def optimizer(model, task):
@@ -213,6 +220,7 @@ def test_config_scales_the_rates_and_a_longer_run_follows_the_new_schedule(proje
     assert rates(project) == pytest.approx([0.05, 0.075, 0.05, 0.025, 0.05, 0.0375, 0.025, 0.0125])
 
 
+@pytest.mark.resident
 def test_wrapped_scheduler_and_noisy_optimizer_resume_exactly(project):
     wrapped = """
         class Noisy(torch.optim.SGD):
@@ -239,6 +247,7 @@ def test_wrapped_scheduler_and_noisy_optimizer_resume_exactly(project):
     )
 
 
+@pytest.mark.resident
 def test_optimizer_of_the_config_wins_with_a_warning(project):
     project.write(ONE_CYCLE)
     project.train("optimizer=sgd", "train.steps=2")
@@ -266,6 +275,7 @@ def test_half_an_update_is_not_saved(project):
     assert (project.path / "run/checkpoints/latest").resolve().name == "step-4"
 
 
+@pytest.mark.resident
 def test_skipped_step_leaves_the_weights_and_advances_the_schedule(project):
     project.write(
         ONE_CYCLE,
@@ -283,6 +293,7 @@ def test_skipped_step_leaves_the_weights_and_advances_the_schedule(project):
     assert_weights(project.weights(), plain.train(optimizer=optimizer, after_step=scheduler.step))
 
 
+@pytest.mark.resident
 def test_a_learning_rate_on_the_device_changes_only_after_the_step_that_uses_it(project):
     project.write(
         """

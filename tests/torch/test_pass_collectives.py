@@ -58,6 +58,7 @@ def failing(condition, place):
     """
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize("ranks", [1, 2, pytest.param(3, marks=pytest.mark.basic)])
 def test_gathered_negatives_give_the_steps_of_the_whole_batch(project, ranks):
     project.write(CONTRASTIVE)
@@ -67,6 +68,7 @@ def test_gathered_negatives_give_the_steps_of_the_whole_batch(project, ranks):
     assert_weights(project.weights(), Plain(project).train())
 
 
+@pytest.mark.resident
 def test_local_negatives_give_other_steps(project):
     project.write(CONTRASTIVE, "allgather, rank = lambda x: x, int")
     project.train(ranks=3)
@@ -74,6 +76,7 @@ def test_local_negatives_give_other_steps(project):
         assert_weights(project.weights(), Plain(project).train())
 
 
+@pytest.mark.resident
 def test_rank_and_size_are_real_except_in_evaluation(project):
     project.write("""
         import lockstep
@@ -97,6 +100,7 @@ def test_rank_and_size_are_real_except_in_evaluation(project):
     project.evaluate(ranks=2)
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize(
     "settings", [pytest.param([], marks=pytest.mark.basic), ["model.recompute=blocks"]]
 )
@@ -128,6 +132,7 @@ def test_compiled_model_communicates_between_its_graphs(project):
     assert_weights(project.weights(), Plain(project).train(3))
 
 
+@pytest.mark.resident
 def test_sync_batch_norm_resumes_exactly(project):
     project.write(NORMALISED)
     unbroken = project.train(ranks=2, run="unbroken")
@@ -135,6 +140,7 @@ def test_sync_batch_norm_resumes_exactly(project):
     assert hashes(project.resume("train.steps=20", ranks=2)) == hashes(unbroken)
 
 
+@pytest.mark.resident
 def test_rank_without_labels_takes_part_in_backward(project):
     masked = """
     def dataset(split):
@@ -179,6 +185,7 @@ def test_error_in_the_dataset_of_one_rank_keeps_its_exit_code(project):
     assert "ZeroDivisionError" in project.train(ranks=3, status=3)
 
 
+@pytest.mark.resident
 def test_lost_rank_is_noticed_before_the_deadline(project):
     project.write(CONTRASTIVE, failing("TASK.step == 3 and os._exit(9)", "before"))
     with pytest.raises(AssertionError, match="step +1/20"):  # the exit code depends on the launcher
@@ -202,6 +209,7 @@ def test_skipped_collective_is_reported(project):
     assert "mismatched collectives" in log and "rank 1: the end of the forward" in log
 
 
+@pytest.mark.resident
 def test_accumulation_warns_and_survives_the_diagnosis_of_nan(project):
     poisoned = """
     inner = loss

@@ -112,6 +112,7 @@ def test_a_closure_is_rejected_with_local_steps(project):
     )
 
 
+@pytest.mark.resident
 def test_an_optimizer_with_modes_is_evaluated_and_exported_after_eval(project):
     project.write(AVERAGING)
     summary = train_in_two_parts(project, "eval.every_steps=4")
@@ -220,6 +221,7 @@ def test_the_loss_of_a_frozen_average_is_weighted_by_its_denominator(project):
     assert summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
 
 
+@pytest.mark.resident
 def test_a_loss_of_none_skips_the_microbatch_or_the_step(project):
     skipping = """
         def loss(model, batch, task):
@@ -249,6 +251,7 @@ def test_a_metric_with_a_history_is_rejected_before_step_1(project, metric):
     assert "depends on earlier batches or evaluations" in log and "1/20" not in log
 
 
+@pytest.mark.resident
 def test_several_validation_sets_are_reported_by_name(project):
     project.write("""
         def dataset(split):
@@ -305,6 +308,7 @@ def test_a_collate_that_normalises_over_the_batch_is_left_as_it_is(project):
     )
 
 
+@pytest.mark.resident
 def test_a_schedule_per_epoch_advances_when_a_stream_starts_again(project):
     project.write(STREAM, "dataset = Rows")
     train_in_two_parts(project, "run.log_every=1", first=6)

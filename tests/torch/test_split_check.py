@@ -38,6 +38,7 @@ def levels(project, topic):
     ]
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize(
     "kind",
     [
@@ -59,6 +60,7 @@ def test_corrected_loss_trains_as_on_one_device(project, kind):
         assert project.evaluate()["loss"] == pytest.approx(expected, rel=1e-4)
 
 
+@pytest.mark.resident
 def test_without_the_check_class_weights_train_differently(project):
     project.write(with_loss(CORRECTED["class weights"]))
     project.train("model.torch.check=false", ranks=3)
@@ -66,6 +68,7 @@ def test_without_the_check_class_weights_train_differently(project):
         assert_weights(project.weights(), Plain(project).train(), 1e-2)
 
 
+@pytest.mark.resident
 def test_class_that_is_absent_from_the_checked_batch_is_weighted_too(project):
     rare = """
         def dataset(split):
@@ -77,6 +80,7 @@ def test_class_that_is_absent_from_the_checked_batch_is_weighted_too(project):
     assert_weights(project.weights(), Plain(project).train(3))
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize(
     "expression, remedy",
     [
@@ -107,6 +111,7 @@ def test_loss_that_cannot_be_corrected_gets_a_warning(project, expression, remed
     )
 
 
+@pytest.mark.resident
 def test_noise_dropout_and_batch_norm_raise_no_alarm_and_hide_no_fault(project):
     net = """
         class Noisy(nn.Module):
@@ -147,6 +152,7 @@ def test_rejection_sampling_ends(project):
     assert levels(project, "loss") in [["skipped"]] + [["ok"]] * (DEVICE == "cuda")
 
 
+@pytest.mark.resident
 def test_corrected_loss_keeps_its_count_when_a_term_is_added_and_metrics_have_no_graph(project):
     project.write("""
         def loss(model, batch, task=None):
@@ -170,6 +176,7 @@ def test_denominator_that_torch_compile_hides_gets_a_warning(project):
     assert "a sum and a count" in project.warnings()[0]
 
 
+@pytest.mark.resident
 def test_buffers_that_are_no_means_are_named(project):
     project.write("""
         class Router(nn.Module):
@@ -192,6 +199,7 @@ def test_buffers_that_are_no_means_are_named(project):
     assert not project.warnings()
 
 
+@pytest.mark.resident
 def test_counters_outside_the_model_count_steps_and_are_saved(project):
     project.write("""
         done, state, WIDTH = 0, {"scale": 1.0}, 16
@@ -208,6 +216,7 @@ def test_counters_outside_the_model_count_steps_and_are_saved(project):
     assert_weights(project.weights(), Plain(project).train(10))
 
 
+@pytest.mark.resident
 def test_task_gives_the_step_and_the_epoch(project):
     project.write("""
         def model(task):
@@ -243,6 +252,7 @@ def test_check_adds_three_passes_and_a_restart_runs_none(project):
     assert trial_passes() == unchecked + 3
 
 
+@pytest.mark.resident
 def test_frozen_teacher_stays_in_evaluation_mode(project):
     project.write("""
         def model(task):
@@ -256,6 +266,7 @@ def test_frozen_teacher_stays_in_evaluation_mode(project):
     assert_weights(project.weights(), plain.train())
 
 
+@pytest.mark.resident
 def test_default_loss_is_chosen_from_the_whole_split(project):
     project.write("""
         def dataset(split):
@@ -274,6 +285,7 @@ def test_default_loss_is_chosen_from_the_whole_split(project):
     assert_weights(project.weights(), plain.train())
 
 
+@pytest.mark.resident
 def test_functions_that_look_like_hooks_get_a_warning(project):
     project.write("""
         def get_optimizer(model): pass

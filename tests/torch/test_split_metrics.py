@@ -56,6 +56,7 @@ def findings(project):
     ]
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_a_function_gets_the_tensors_and_lists_of_the_whole_split_in_order(project):
     project.write(
@@ -92,6 +93,7 @@ def test_a_function_gets_the_tensors_and_lists_of_the_whole_split_in_order(proje
         )
 
 
+@pytest.mark.resident
 def test_an_error_in_the_function_ends_all_ranks(project):
     project.write("""
         def fails(labels): return 1 / (len(labels) - 101)
@@ -100,6 +102,7 @@ def test_an_error_in_the_function_ends_all_ranks(project):
     assert "ZeroDivisionError" in project.train("train.steps=1", ranks=3, status=2)
 
 
+@pytest.mark.resident
 def test_torchmetrics_objects_are_merged_and_reset(project):
     tm = pytest.importorskip("torchmetrics")
     project.write(
@@ -160,6 +163,7 @@ def test_torchmetrics_objects_are_merged_and_reset(project):
         assert_values(result, {name: float(value) for name, value in expected.items()})
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_values_that_are_no_means_are_computed_on_the_whole_split(project):
     project.write(
@@ -250,6 +254,7 @@ def test_means_and_noise_raise_no_alarm(project, precision):
     assert "the metric" not in project.log
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize(
     "code, message",
     [
@@ -366,6 +371,7 @@ def test_a_built_in_metric_that_does_not_fit_is_rejected_before_training(project
     )
 
 
+@pytest.mark.resident
 def test_a_transformers_style_batch_and_a_model_with_parts_are_replayed(project):
     """The loss in the output cannot be split into rows, so the model has to compute the parts for
     that metric."""

@@ -130,6 +130,7 @@ def test_state_of_all_kinds_advances_as_in_pytorch(project, ranks, microbatch):
         assert result["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_normalisation_layers_equal_pytorch_on_one_rank(project):
     project.write("""
@@ -143,6 +144,7 @@ def test_normalisation_layers_equal_pytorch_on_one_rank(project):
     assert_weights(project.weights(), Plain(project).train())
 
 
+@pytest.mark.resident
 def test_statistics_are_averaged_over_microbatches_unless_overridden(project):
     project.write("def model(task): return nn.Sequential(nn.BatchNorm1d(6), network())")
     project.train(
@@ -173,6 +175,7 @@ def test_data_dependent_initialisation_and_a_huge_sparse_buffer(project):
     assert_weights(project.weights(), Plain(project).train())
 
 
+@pytest.mark.resident
 def test_ema_averages_weights_but_not_integers(project):
     project.write(STATEFUL)
     summary, plain = project.train("train.ema=0.8", ranks=2), Plain(project)
@@ -187,6 +190,7 @@ def test_ema_averages_weights_but_not_integers(project):
     assert project.evaluate() == pytest.approx(summary["eval"])
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_reproducible_mode_gives_the_same_bits_on_any_ranks_and_workers(project):
     project.write(*RANDOM_AND_STATEFUL)
@@ -201,6 +205,7 @@ def test_reproducible_mode_gives_the_same_bits_on_any_ranks_and_workers(project)
     assert hashes(project.train(*settings, "run.seed=2", run="other")) != hashes(alone)
 
 
+@pytest.mark.resident
 def test_order_and_random_numbers_differ_between_samples_ranks_and_epochs(project):
     project.write("""
         import json, random, numpy
@@ -283,6 +288,7 @@ def test_a_signal_while_python_starts_stops_the_run_cleanly(project):
     assert project.read("run/outcome.json")["reason"] == "SIGUSR1"
 
 
+@pytest.mark.resident
 def test_a_schedule_that_starts_late_is_saved_or_reported(project):
     project.write("""
         class Annealed(nn.Module):

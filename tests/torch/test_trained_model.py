@@ -44,6 +44,7 @@ def predictions(project):
         return torch.from_numpy(file["probability" if "probability" in file else "prediction"][:])
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize("case", OUTPUTS)
 def test_predict_chooses_the_activation_from_the_targets(project, case):
     code, activation, message = OUTPUTS[case]
@@ -70,6 +71,7 @@ def test_a_model_that_differentiates_in_forward_predicts(project):
     torch.testing.assert_close(predictions(project), plain.model.eval()(plain.batch()[0]).cpu())
 
 
+@pytest.mark.resident
 @pytest.mark.basic
 def test_entries_of_a_state_dict_that_are_not_tensors_load_and_export(project):
     project.write("""

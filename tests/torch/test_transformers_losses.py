@@ -50,6 +50,7 @@ def test_weights_equal_those_of_one_device(project, net):
     assert summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-4)
 
 
+@pytest.mark.resident
 def test_metric_that_is_a_function_of_the_loss_covers_the_whole_split(project):
     metrics = "def metrics(model, batch): return {'perplexity': model(**batch).loss.exp()}"
     project.write("import transformers", SEGMENTATION, metrics)

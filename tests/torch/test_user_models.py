@@ -25,6 +25,7 @@ DETECTOR = """
 """
 
 
+@pytest.mark.resident
 def test_a_torchvision_detector_has_a_validation_loss_and_predicts_boxes(project):
     pytest.importorskip("torchvision")
     project.write(DETECTOR)
@@ -50,6 +51,7 @@ def test_metrics_that_end_with_train_do_not_enable_dropout_in_evaluation(project
     assert reported == pytest.approx(plain.test_loss(), rel=1e-5)
 
 
+@pytest.mark.resident
 def test_predict_receives_bare_tensors_if_training_did(project):
     project.write("""
         def dataset(split): return pairs(split)[0]
@@ -67,6 +69,7 @@ def test_predict_receives_bare_tensors_if_training_did(project):
         torch.testing.assert_close(actual, expected, rtol=1e-4, atol=1e-4)
 
 
+@pytest.mark.resident
 @pytest.mark.parametrize("data", ["part(split) + part(split)", "Table(map(list, part(split)))"])
 def test_classes_of_concatenated_datasets_and_of_arrays(project, data):
     project.write(f"""
