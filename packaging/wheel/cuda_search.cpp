@@ -81,7 +81,7 @@ fs::path packages_with(const fs::path& file, const fs::path& prefix) {
     if (entry.starts_with('/')) prefixes.push_back((fs::path(entry) / "..").lexically_normal());
   std::error_code unreadable;
   for (const fs::path& each : prefixes) {
-    for (const fs::path python : fs::directory_iterator(each / "lib", unreadable)) {
+    for (const fs::path& python : fs::directory_iterator(each / "lib", unreadable)) {
       if (!python.filename().string().starts_with("python3")) continue;
       for (const char* packages : {"site-packages/nvidia", "dist-packages/nvidia"})
         if (fs::exists(python / packages / file, unreadable)) return python / packages;

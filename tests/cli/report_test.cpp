@@ -70,7 +70,7 @@ TEST_F(ReportCommand, names_and_notes_stay_text_and_damaged_lines_do_no_harm) {
 TEST_F(ReportCommand, compares_folders_of_repeated_runs) {
   for (const std::string seed : {"1", "2"}) {
     train("slow/" + seed,
-          "--set debug.straggler_rank=0 --set debug.straggler_factor=3 --set run.seed=" + seed);
+          "--set debug.straggler_rank=0 --set debug.straggler_factor=100 --set run.seed=" + seed);
     train("fast/" + seed, "--set run.seed=" + seed);
   }
   const std::string output =

@@ -168,11 +168,13 @@ def shared_residents(warm_python):
 
 @pytest.fixture
 def project(request, tmp_path, warm_python):
-    """Tests that are marked `resident` share their ranks, so their net.py may patch nothing."""
+    """Tests that are marked `resident` share their ranks, so their net.py may patch nothing. The
+    `basic` tests never do, because they also run without mpi4py and with other MPI libraries."""
     from harness import Project
     from resident import PartlyResidentProject
 
-    if request.node.get_closest_marker("resident") and DEVICE == "cpu":
+    marks = {each.name for each in request.node.iter_markers()}
+    if "resident" in marks and "basic" not in marks and DEVICE == "cpu":
         residents = request.getfixturevalue("shared_residents")
         return PartlyResidentProject(tmp_path, warm_python, residents)
     return Project(tmp_path, warm_python)
