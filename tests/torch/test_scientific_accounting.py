@@ -385,3 +385,13 @@ def test_writers_need_no_lock_and_an_interrupted_one_leaves_nothing():
         slow.terminate()
     assert slow.wait() == -signal.SIGTERM
     assert sorted(os.listdir()) == ["c.yaml", "o.h5"] and len(first_values("o.h5")["train"]) == 7
+
+
+def test_integer_targets_of_samples_along_two_axes_become_numbers(lockstep):
+    values = np.arange(12).reshape(3, 4)
+    write("d.h5", x=np.repeat(values[..., None], 2, -1).astype("f4"), y=10 * values)
+    options = "--tensors=[input=/x, target=/y]", "--sample-axes=2", "--task=numbers"
+    lockstep("data", "import", "hdf5", "--input=d.h5", "--output=o.h5", *options)
+    with h5py.File("o.h5") as file:
+        inputs, targets = file["train/input"][:, 0], file["train/target"][:].ravel()
+    assert sorted(inputs) == list(range(12)) and list(targets) == list(10 * inputs)
