@@ -89,7 +89,7 @@ def test_compressed_numpy_archive_is_imported(run, tmp_path):
     np.savez_compressed(tmp_path / "set.npz", x_train=inputs, y_train=np.arange(8) % 2)
     run(PROGRAM, "data", "import", "numpy", "--input", "set.npz", "--output", "out.h5")
     with h5py.File(tmp_path / "out.h5") as file:
-        assert sorted(file["train/input"][:].tolist()) == inputs.tolist()
+        assert sorted(file["train/x"][:].tolist()) == inputs.tolist()
 
 
 @pytest.mark.parametrize("compression", ["gzip", "lzf", "szip"])
