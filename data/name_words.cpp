@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <cctype>
-#include <sstream>
 
 namespace lockstep::data {
 
@@ -23,13 +22,6 @@ std::vector<std::string> name_words(std::string_view name) {
 bool has_word(std::string_view name, std::initializer_list<std::string_view> words) {
   const auto own = name_words(name);
   return std::ranges::find_first_of(own, words) != own.end();
-}
-
-std::vector<std::string> list_items(const std::string& text, char separator) {
-  std::vector<std::string> items;
-  std::istringstream all(text);
-  for (std::string item; std::getline(all, item, separator);) items.push_back(item);
-  return items;
 }
 
 }  // namespace lockstep::data

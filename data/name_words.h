@@ -1,5 +1,4 @@
 // Splits the name of a column or a file into words, so that "PassengerId" contains "id" and "paid" does not.
-// Also splits the lists that attributes hold.
 #pragma once
 
 #include <initializer_list>
@@ -14,8 +13,5 @@ namespace lockstep::data {
 
 /// Whether `name` contains one of `words`.
 [[nodiscard]] bool has_word(std::string_view name, std::initializer_list<std::string_view> words);
-
-/// The items of a list such as the attribute "class_names". A final separator does not start another item.
-[[nodiscard]] std::vector<std::string> list_items(const std::string& text, char separator = '\n');
 
 }  // namespace lockstep::data

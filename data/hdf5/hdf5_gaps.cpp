@@ -12,9 +12,9 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "core/text.h"
 #include "data/hdf5/hdf5_filters.h"
 #include "data/hdf5/hdf5_types.h"
-#include "data/name_words.h"
 
 namespace lockstep::data {
 namespace {

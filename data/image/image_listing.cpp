@@ -15,6 +15,7 @@
 #include "data/image/image_tree.h"
 #include "data/image/split_folders.h"
 #include "data/image/tidy_tree.h"
+#include "data/name_words.h"
 #include "data/text/label_text.h"
 
 namespace lockstep::data {
@@ -84,16 +85,28 @@ void refuse_kinds_of_file(const ImageTree& folder) {
   for (const auto& below : folder.folders)
     if (names_a_kind_of_file(below.name) && below.count() > 0) kinds.push_back(below.name);
   if (kinds.size() < 2) return;
-  throw Error(
-      Fault::data,
-      fmt::format("the subdirectories of '{}' do not look like classes: {}", folder.path,
-                  abbreviated_list(kinds)),
-      "pass the image directory as --input and the label list as --labels, or the mask directory as --masks");
+  throw Error(Fault::data,
+              fmt::format("the subdirectories of '{}' do not look like classes: {}", folder.path,
+                          abbreviated_list(kinds)),
+              "pass the image directory as --input and the label list as --labels, or the mask directory as "
+              "--masks; within a class directory, keep only one of them");
+}
+
+void note_masks(const ListedSplit& split, std::vector<std::string>& notes) {
+  std::vector<std::string> masks;
+  for (const ListedImage& image : split.images)
+    if (has_word(std::filesystem::path(image.path).stem().string(), {"mask"})) masks.push_back(image.path);
+  if (masks.empty() || masks.size() == split.images.size()) return;
+  notes.push_back(
+      fmt::format("{} of the {} samples in the {} split are named like masks, such as '{}'; masks belong in "
+                  "a directory for --masks",
+                  masks.size(), split.images.size(), split.name, masks.front()));
 }
 
 Named Lister::by_folders(const ImageTree& folder) {
   Named named;
   for (const auto& below : folder.folders) {
+    refuse_kinds_of_file(below);
     const std::int32_t label = named.number_of(below.name);
     below.each([&](const ImageTree& here, const std::string& image) { named.add(here, image, label); });
   }
@@ -191,7 +204,8 @@ std::vector<std::int32_t> Lister::numbers_of(const Named& named, const ImageTree
   throw Error(Fault::data,
               fmt::format("'{}' has classes that are not in the training split: {}", folder.path,
                           abbreviated_list(unknown)),
-              "rename, move or remove these classes; every class needs training images");
+              "rename, move or remove these classes; every class needs training images. If they are sites "
+              "that hold the classes, name them part1, part2 and so on");
 }
 
 /// Names the classes that a split has no images of.
@@ -222,6 +236,7 @@ void Lister::add_split(const SplitFolder& split) {
   for (auto& image : named.images) image.label = labels[static_cast<std::size_t>(image.label)];
   listing_.splits.push_back({split.split, std::move(named.images)});
   note_missing(listing_.splits.back());
+  note_masks(listing_.splits.back(), listing_.notes);
 }
 
 void Lister::read_labels(const ImageTree& tree, const LabelColumns& columns) {

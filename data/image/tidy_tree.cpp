@@ -107,18 +107,20 @@ void remove_copy(ImageTree& tree, std::vector<std::string>& notes) {
   tree.folders.erase(copy);
 }
 
-/// Classes such as "subject1" and "subject2" may really be parts, if each has "cat" and "dog".
+/// Classes such as "subject1" and "subject2" may really be parts, if both have "cat" and one has "dog".
 void note_possible_parts(const ImageTree& tree, std::vector<std::string>& notes) {
-  if (tree.folders.size() < 2) return;
-  const std::vector<std::string> names = folder_names(content_of(tree.folders.front()));
-  const auto is_alike = [&](const ImageTree& each) {
-    return split_word_in(each.name).empty() && folder_names(content_of(each)) == names;
-  };
-  if (names.size() < 2 || !std::ranges::all_of(tree.folders, is_alike)) return;
-  notes.push_back(
-      fmt::format("each of {} has the subdirectories {}; if those are the classes, rename the former to "
-                  "part1, part2 and so on",
-                  abbreviated_list(folder_names(tree)), abbreviated_list(names)));
+  std::vector<std::string> names;
+  for (const ImageTree& each : tree.folders)
+    if (split_word_in(each.name).empty())
+      std::ranges::move(folder_names(content_of(each)), std::back_inserter(names));
+  std::ranges::sort(names);
+  const auto repeats = std::ranges::unique(names);
+  if (repeats.empty() || repeats.begin() - names.begin() < 2) return;
+  names.erase(repeats.begin(), repeats.end());
+  notes.push_back(fmt::format(
+      "the directories {} have the subdirectories {}; if those are the classes, rename the former to "
+      "part1, part2 and so on",
+      abbreviated_list(folder_names(tree)), abbreviated_list(names)));
 }
 
 }  // namespace

@@ -5,11 +5,11 @@
 
 #include "core/error.h"
 #include "core/system/path_text.h"
+#include "core/text.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/import/labelled_images.h"
 #include "data/import/tools.h"
 #include "data/io/bytes_file.h"
-#include "data/name_words.h"
 
 namespace lockstep::data {
 namespace {
@@ -59,7 +59,7 @@ void write_records(LabelledImageWriter& images, const std::string& path, std::si
 std::vector<std::string> class_name_lines(const std::string& path) {
   std::vector<std::string> lines;
   if (path.empty()) return lines;
-  for (std::string line : list_items(read_text(path, kStreamBlock))) {
+  for (std::string line : list_items(read_text(path, kStreamBlock), '\n')) {
     if (!line.empty() && line.back() == '\r') line.pop_back();
     if (!line.empty()) lines.push_back(line);
   }

@@ -10,12 +10,12 @@
 #include "core/config/yaml_text.h"
 #include "core/error.h"
 #include "core/system/path_text.h"
+#include "core/text.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/import/copy_sources.h"
 #include "data/import/gathering.h"
 #include "data/import/import_samples.h"
 #include "data/import/tools.h"
-#include "data/name_words.h"
 #include "data/schema/boxes/box_targets.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
@@ -238,8 +238,8 @@ std::vector<ImportSource> make_sources(const Hdf5File& file, const Gathering* ga
     }
     if (last.tensor.rows != first.tensor.rows || last.samples() != first.samples()) {
       throw Error(Fault::data,
-                  fmt::format("{} has {} samples but {} has {}", last.where, last.samples(), first.where,
-                              first.samples()),
+                  fmt::format("{} has {} samples but {} has {}{}", last.where, last.samples(), first.where,
+                              first.samples(), last.samples() == first.samples() ? " along other axes" : ""),
                   "select HDF5 datasets whose sample axes have the same sizes");
     }
   }
@@ -298,7 +298,7 @@ Written repeat_import(const std::vector<std::string>& files, const std::string& 
       {"splits", "[train=*]"},
       {"compression", "0"},
       {"output", to_text(YamlScalar{output, true})}};
-  for (const std::string& line : list_items(options)) given.push_back(names_in(line));
+  for (const std::string& line : list_items(options, '\n')) given.push_back(names_in(line));
   return import_tensors(Options::of(kHdf5Settings, given), false);
 }
 

@@ -14,6 +14,7 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
+#include "core/text.h"
 #include "core/vector/cpu/dtypes.h"
 #include "data/elements.h"
 #include "data/hdf5/origins.h"
@@ -24,7 +25,6 @@
 #include "data/io/numpy_array.h"
 #include "data/io/partial_file.h"
 #include "data/loader/assemble.h"
-#include "data/name_words.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
@@ -79,7 +79,7 @@ double largest_value(const StoredTensor& tensor) {
 
 /// The line of the fact "sources" that the model's input was imported with; empty if there is none.
 std::string input_mapping(const SampleSchema& known) {
-  for (const std::string& line : list_items(known.fact("sources")))
+  for (const std::string& line : list_items(known.fact("sources"), '\n'))
     if (line.starts_with(known.input().name + "=")) return line;
   return {};
 }

@@ -7,9 +7,9 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "core/text.h"
 #include "core/vector/cpu/dtypes.h"
 #include "data/grid.h"
-#include "data/name_words.h"
 #include "data/numbers.h"
 #include "data/schema/converted_rows.h"
 
@@ -62,7 +62,7 @@ bool counts_channels(std::int64_t extent) { return extent == 1 || extent == 3 ||
 /// The place of an axis called "channel", "bands" or "c" among names one a line; -1: none.
 int named_channels(const std::string& names) {
   int axis = 0;
-  for (const std::string& name : list_items(to_lower_ascii(names))) {
+  for (const std::string& name : list_items(to_lower_ascii(names), '\n')) {
     if (name == "c" || name == "rgb" || name.starts_with("channel") || name.starts_with("band")) return axis;
     ++axis;
   }

@@ -7,8 +7,8 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
+#include "core/text.h"
 #include "data/image/image_depth.h"
-#include "data/name_words.h"
 #include "data/schema/boxes/box_targets.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/cf/cf_grid.h"
@@ -43,7 +43,7 @@ void inspect_tensors(SplitPart& part, const Options& settings) {
 
 void name_classes(const SplitPart& part, StoredTensor& target) {
   if (!target.names.empty()) return;
-  for (const std::string& name : list_items(part.fact("class_names")))
+  for (const std::string& name : list_items(part.fact("class_names"), '\n'))
     target.names[static_cast<std::int64_t>(target.names.size())] = name;
 }
 
@@ -81,7 +81,7 @@ TargetInfo read_pairs(std::vector<SplitPart>& parts, const TensorPair& pair, con
               .spatial_axes = static_cast<int>(settings.integer("spatial_axes")),
               .always_i32 = settings.integer("sample_axes") == 0};
   if (how.trained != nullptr) question.trained_classes = how.trained->classes();
-  if (how.trained != nullptr) question.names = list_items(how.trained->fact("class_names"));
+  if (how.trained != nullptr) question.names = list_items(how.trained->fact("class_names"), '\n');
   if (question.names.empty()) question.names = how.class_names;
   TargetInfo answer = read_targets(targets, question);
   if (answer.count == 0) answer.count = stated_by(parts);

@@ -12,7 +12,7 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
-#include "data/name_words.h"
+#include "core/text.h"
 #include "data/table/schema.h"
 #include "data/tensor_names.h"
 #include "data/text/tokenizer.h"
@@ -117,7 +117,7 @@ std::string columns_mismatch(const FileMetadata& file, const FileMetadata& learn
 
 std::string classes_mismatch(const FileMetadata& file, const FileMetadata& learned) {
   if (say_the_same(file, learned)) return {};
-  const std::vector<std::string> here = list_items(file.text), there = list_items(learned.text);
+  const std::vector<std::string> here = list_items(file.text, '\n'), there = list_items(learned.text, '\n');
   const auto [own, known] = std::ranges::mismatch(here, there);
   if (here.size() != there.size() || own == here.end()) return {};
   return fmt::format("'{}' has different classes from '{}': class {} is '{}', not '{}'", file.path,
@@ -125,8 +125,8 @@ std::string classes_mismatch(const FileMetadata& file, const FileMetadata& learn
 }
 
 std::string sources_mismatch(const FileMetadata& file, const FileMetadata& learned) {
-  for (const std::string& own : list_items(file.text)) {
-    for (const std::string& known : list_items(learned.text)) {
+  for (const std::string& own : list_items(file.text, '\n')) {
+    for (const std::string& known : list_items(learned.text, '\n')) {
       const std::vector<std::string> here = joined_names(own), there = joined_names(known);
       if (role_in(own) == role_in(known) && here != there && here.size() > 1 && there.size() > 1)
         return fmt::format("'{}' has other columns than '{}': it was imported with {}, not {}", file.path,

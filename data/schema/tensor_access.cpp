@@ -11,8 +11,8 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "core/text.h"
 #include "data/elements.h"
-#include "data/name_words.h"
 #include "data/numbers.h"
 #include "data/schema/class_labels.h"
 #include "data/schema/scales.h"
@@ -148,7 +148,7 @@ void read_tensor(const Dataset& dataset, int tensor, std::span<const std::int64_
 }
 
 std::vector<std::string> names_of_classes(const Dataset& samples, std::int64_t classes) {
-  std::vector<std::string> names = list_items(samples.fact("class_names"));
+  std::vector<std::string> names = list_items(samples.fact("class_names"), '\n');
   if (std::ssize(names) > classes) names.resize(static_cast<std::size_t>(std::max<std::int64_t>(0, classes)));
   const std::string first = samples.fact("first_label");
   std::int64_t number = 0;

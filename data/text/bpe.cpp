@@ -13,8 +13,8 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "core/json_text.h"
+#include "core/text.h"
 #include "data/io/utf8.h"
-#include "data/name_words.h"
 #include "data/text/bpe_pieces.h"
 #include "data/text/tokenizer.h"
 
@@ -113,7 +113,7 @@ void Bpe::read_merges(std::string_view text, const std::unordered_map<std::strin
     return found->second;
   };
   int line = 0;
-  for (std::string row : list_items(std::string(text))) {
+  for (std::string row : list_items(std::string(text), '\n')) {
     if (row.ends_with('\r')) row.pop_back();
     if (++line == 1 && row.starts_with("#version")) continue;
     if (row.empty()) continue;

@@ -5,7 +5,7 @@
 #include <cstdint>
 
 #include "core/json_text.h"
-#include "data/name_words.h"
+#include "core/text.h"
 #include "data/text/bpe.h"
 
 namespace lockstep::data {
@@ -28,7 +28,7 @@ json bytes_by_id() {
 /// The merges of vocab.bpe, without its version and empty lines.
 json merges_in(const std::string& text) {
   json merges = json::array();
-  for (std::string line : list_items(text)) {
+  for (std::string line : list_items(text, '\n')) {
     if (line.ends_with('\r')) line.pop_back();
     if (!line.empty() && !(merges.empty() && line.starts_with("#version"))) merges.push_back(line);
   }

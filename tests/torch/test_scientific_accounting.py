@@ -395,3 +395,20 @@ def test_integer_targets_of_samples_along_two_axes_become_numbers(lockstep):
     with h5py.File("o.h5") as file:
         inputs, targets = file["train/input"][:, 0], file["train/target"][:].ravel()
     assert sorted(inputs) == list(range(12)) and list(targets) == list(10 * inputs)
+
+
+def test_sites_and_masks_do_not_become_classes_or_samples_in_silence(lockstep):
+    def imported(name, *paths, status=0):
+        for value, path in enumerate(paths):
+            save_image(f"{name}/train/{path}", value)
+        command = "data", "import", "images", f"--input={name}", f"--output={name}.h5", "--size=4"
+        return lockstep(*command, status=status)
+
+    sites = imported("a", "siteA/cat/1.png", "siteA/dog/2.png", "siteB/cat/3.png")
+    assert "siteA, siteB have the subdirectories cat, dog" in sites
+    beside = imported("b", "cat/1.png", "cat/1_mask.png", "dog/2.png")
+    assert "1 of the 3 samples in the train split are named like masks" in beside
+    below = imported("c", "cat/images/1.png", "cat/masks/1.png", "dog/images/2.png", status=3)
+    assert "do not look like classes: images, masks" in below
+    plain = imported("d", "cat/images/1.png", "dog/images/2.png")
+    assert "subdirectories" not in plain and "masks" not in plain
