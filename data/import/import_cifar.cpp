@@ -14,7 +14,7 @@
 namespace lockstep::data {
 namespace {
 
-constexpr std::size_t kPixels = 3 * 32 * 32;
+constexpr std::size_t kPixels = std::size_t{3} * 32 * 32;
 
 constexpr Setting kCifarOwnSettings[] = {
     {"train", SettingType::texts, nullptr, "files or globs of training records, raw, .gz or .xz", kPath},

@@ -113,7 +113,7 @@ void Bpe::read_merges(std::string_view text, const std::unordered_map<std::strin
     return found->second;
   };
   int line = 0;
-  for (std::string row : list_items(std::string(text), '\n')) {
+  for (std::string row : list_items(text, '\n')) {
     if (row.ends_with('\r')) row.pop_back();
     if (++line == 1 && row.starts_with("#version")) continue;
     if (row.empty()) continue;
