@@ -11,8 +11,8 @@ export TEST_TMPDIR
 trap 'rm -rf "$TEST_TMPDIR"' EXIT
 
 rm -f "$cases"
-# Two more jobs than cores, because many tests wait for deadlines, launchers and simulated links.
-ctest --parallel $(($(nproc) + 2)) --preset "$@" 2>&1 | tee "$log" | while IFS= read -r line; do
+# One more job than cores, because some tests wait for deadlines.
+ctest --parallel $(($(nproc) + 1)) --preset "$@" 2>&1 | tee "$log" | while IFS= read -r line; do
   if [[ $line =~ ^\ *([0-9]+/[0-9]+)\ Test\ .*(\ Passed|\*Skipped)\  ]]; then
     [ ! -t 1 ] || printf '%s\r' "${BASH_REMATCH[1]}"
   elif ! [[ $line =~ ^\ +Start\ +[0-9]+:|^\[(\ RUN|\ +OK|-+\]|=+\])|sec\*proc|^Label\ Time|^Running\ main|^$ ]]; then
