@@ -8,10 +8,8 @@
 #include <algorithm>
 #include <cerrno>
 #include <cstddef>
-#include <cstdio>
 #include <filesystem>
 #include <fstream>
-#include <memory>
 #include <optional>
 
 #include "core/device/memory.h"
@@ -42,6 +40,38 @@ Disk room(const std::string& path) {
           .free = unit * static_cast<std::int64_t>(found.f_bavail)};
 }
 
+/// A file without a name: it goes when it is closed, also when this process is killed.
+class TestFile {
+ public:
+  explicit TestFile(const fs::path& folder) : folder_(folder.string()) {
+    std::string name = folder_ + "/.lockstep-doctor-XXXXXX";
+    file_ = ::mkostemp(name.data(), O_CLOEXEC);
+    if (file_ < 0) fail();
+    ::unlink(name.c_str());
+  }
+  TestFile(const TestFile&) = delete;
+  TestFile& operator=(const TestFile&) = delete;
+  ~TestFile() { ::close(file_); }
+
+  void write(const std::vector<char>& piece) const {
+    for (std::size_t done = 0; done < piece.size();) {
+      const ssize_t written = ::write(file_, piece.data() + done, piece.size() - done);
+      if (written <= 0) fail();
+      done += static_cast<std::size_t>(written);
+    }
+  }
+  void flush() const {
+    if (::fsync(file_) != 0 && errno != EINVAL) fail();  // some file systems have nothing to flush
+  }
+
+ private:
+  [[noreturn]] void fail() const {
+    throw Error(Fault::data, "cannot write in '" + folder_ + "': " + std::strerror(errno));
+  }
+  std::string folder_;
+  int file_ = -1;
+};
+
 std::string gib(std::int64_t bytes) {
   return bytes_text(static_cast<std::size_t>(std::max<std::int64_t>(0, bytes)));
 }
@@ -71,25 +101,17 @@ std::string disk_hint(Folder kind) {
 }  // namespace
 
 Disk test_write(const std::string& folder) {
-  const std::string path = existing(folder).string();
-  Disk disk = room(path);
-  const auto require = [&](bool succeeded) {
-    if (!succeeded) throw Error(Fault::data, "cannot write in '" + path + "': " + std::strerror(errno));
-  };
-  std::string name = path + "/.lockstep-doctor-XXXXXX";
-  const int descriptor = ::mkostemp(name.data(), O_CLOEXEC);
-  require(descriptor >= 0);
-  ::unlink(name.c_str());  // the file goes when it is closed, also when this process is killed
-  const std::unique_ptr<std::FILE, int (*)(std::FILE*)> file(::fdopen(descriptor, "w"), std::fclose);
-  require(file != nullptr && std::setvbuf(file.get(), nullptr, _IONBF, 0) == 0);
+  const fs::path path = existing(folder);
+  Disk disk = room(path.string());
+  const TestFile file(path);
   const std::vector<char> piece(1 << 20, 'x');
   const double start = now_s();
   double written = 0;
   while (written < static_cast<double>(kTestWrite) && now_s() - start < kEnough_s) {
-    require(std::fwrite(piece.data(), 1, piece.size(), file.get()) == piece.size());
+    file.write(piece);
     written += static_cast<double>(piece.size());
   }
-  require(::fsync(descriptor) == 0 || errno == EINVAL);  // some file systems have nothing to flush
+  file.flush();
   disk.bytes_per_s = written / (now_s() - start);
   return disk;
 }
