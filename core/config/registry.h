@@ -38,10 +38,10 @@ class Registry {
   template <class Part>
   static std::unique_ptr<Interface> construct([[maybe_unused]] const Options& options,
                                               [[maybe_unused]] Args... args) {
-    if constexpr (std::is_default_constructible_v<Part>)
-      return std::make_unique<Part>();
-    else
+    if constexpr (std::is_constructible_v<Part, const Options&, Args&...>)
       return std::make_unique<Part>(options, args...);
+    else
+      return std::make_unique<Part>();
   }
 
   constexpr Registry(std::string_view kind, std::span<const Row> rows, std::span<const RowAlias> aliases = {})

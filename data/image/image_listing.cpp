@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <cctype>
-#include <charconv>
 #include <filesystem>
 #include <map>
 #include <optional>
@@ -11,6 +10,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "core/text.h"
 #include "data/image/image_labels.h"
 #include "data/image/image_tree.h"
 #include "data/image/split_folders.h"
@@ -23,9 +23,7 @@ namespace {
 
 /// -1 when the text is no whole number.
 std::int64_t whole_number(const std::string& text) {
-  std::int64_t value = -1;
-  const auto [end, failure] = std::from_chars(text.data(), text.data() + text.size(), value);
-  return failure == std::errc{} && end == text.data() + text.size() && value >= 0 ? value : -1;
+  return std::max<std::int64_t>(parse_number<std::int64_t>(text).value_or(-1), -1);
 }
 
 /// Images with the names of their classes, each kept once.
