@@ -14,7 +14,10 @@ endfunction()
 
 file(GLOB files CONFIGURE_DEPENDS test_*.py)
 if(LOCKSTEP_CUDA)
-  foreach(file IN LISTS files)
+  # The scripts of test_run_*.py train on CPUs. Scripts for GPUs are in test_run.py and in gpu/.
+  set(device_files ${files})
+  list(FILTER device_files EXCLUDE REGEX "/test_run_[^/]*$")
+  foreach(file IN LISTS device_files)
     string(REGEX REPLACE "^.*/test_(.*)\\.py$" "\\1" name ${file})
     lockstep_torch_test(torch.${name}.cuda cuda gpu ${file})
   endforeach()

@@ -218,8 +218,9 @@ def test_capitals_and_quoted_numbers_in_a_config_mean_what_they_say(lockstep, tm
     plans = []
     for name, peak, tail in ("adamw", "0.003", "wrap"), ("ADAMW", '"0.003"', "Wrap"):
         lines = (
-            f"model: cnn\noptimizer: {name}\nrate: {{peak: {peak}}}\ntrain: {{steps: '2'}}\n"
-            "batch: {global: 4}\n"
+            f"model: cnn\noptimizer: {name}\nrate: {{peak: {peak}}}\n"
+            # On a GPU, two runs have the same bits only in reproducible mode.
+            "train: {steps: '2', reproducible: true}\nbatch: {global: 4, microbatch: 4}\n"
         )
         (tmp_path / "a.yaml").write_text(lines + f"data: {{files: [a.h5], tail: {tail}}}")
         if not plans:

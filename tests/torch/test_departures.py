@@ -220,6 +220,7 @@ def test_a_stream_whose_epoch_ends_with_the_run_does_not_outlast_it(project):
         "samples": 41,
     }.items() <= draw(518).items()
     compare_drawn(project, 518)
+    assert "never steps" not in project.log
 
 
 @pytest.mark.parametrize("seed", [each for each in range(FIRST, LAST + 1) if each % 6 == 0])
