@@ -126,6 +126,15 @@ def test_a_sharded_copy_of_unequal_replicas_becomes_equal_too(scripts):
 
 @pytest.mark.basic
 @needs_compressible_fsdp
+def test_a_script_without_a_mesh_stays_on_the_cpus_of_a_node_without_gpus(scripts):
+    scripts.write(COPIES.replace(", mesh=mesh", ""))
+    student, teacher = train(scripts, SINGLE_RANK_NODES, ranks=2)
+    assert torch.equal(student, teacher) and student.is_cpu
+    assert "each of 2 nodes shards its own replica" in scripts.log
+
+
+@pytest.mark.basic
+@needs_compressible_fsdp
 def test_the_groups_of_the_new_mesh_have_the_timeout_of_the_script(scripts):
     scripts.write(
         COPIES,

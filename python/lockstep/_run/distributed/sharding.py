@@ -48,6 +48,13 @@ def memory_text(parameters: Iterable[torch.Tensor], per_node: int, ranks: int) -
     )
 
 
+def _default_device() -> str:
+    """Returns the device type of FSDP2's default mesh: the accelerator if the node has one."""
+    # current_accelerator() names the one that PyTorch was built for, even without such a device.
+    accelerator = torch.accelerator.is_available() and torch.accelerator.current_accelerator()
+    return accelerator.type if accelerator else "cpu"
+
+
 class WithinNodes:
     """Replaces the mesh that the script gives to fully_shard()."""
 
@@ -103,10 +110,7 @@ class WithinNodes:
         """Collective at the first call. Returns the mesh of nodes by ranks."""
         from torch.distributed.device_mesh import DeviceMesh, init_device_mesh
 
-        if given is None:  # the default mesh of FSDP2 is on the accelerator
-            device = (torch.accelerator.current_accelerator() or torch.device("cpu")).type
-        else:
-            device = given.device_type
+        device = _default_device() if given is None else given.device_type
         key = dist.group.WORLD, device
         if key not in self.meshes:
             # init_device_mesh() selects the GPU, but its subgroups would lack the script's timeout.
