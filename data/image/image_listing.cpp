@@ -285,7 +285,7 @@ ImageListing Lister::list(const LabelColumns& columns) {
   std::vector<std::string> others;
   ImageTree tree = read_image_tree(root_, left_out, &others, ArchivedFiles::listed);
   listing_.notes = tree.notes;
-  tidy_tree(tree, listing_.notes);
+  tidy_tree(tree, !source_.empty(), listing_.notes);
   auto found = find_split_folders(tree);
   std::ranges::move(found.notes, std::back_inserter(listing_.notes));
   listing_.has_splits = !found.splits.empty();

@@ -125,14 +125,14 @@ void note_possible_parts(const ImageTree& tree, std::vector<std::string>& notes)
 
 }  // namespace
 
-void tidy_tree(ImageTree& tree, std::vector<std::string>& notes) {
+void tidy_tree(ImageTree& tree, bool has_labels, std::vector<std::string>& notes) {
   if (tree.numbered) return;
   remove_copy(tree, notes);
   merge_parts(tree, notes);
-  note_possible_parts(tree, notes);
+  if (!has_labels) note_possible_parts(tree, notes);
   // Below a class, nothing matters.
   for (ImageTree& folder : tree.folders)
-    if (tree.folders.size() == 1 || !split_word_in(folder.name).empty()) tidy_tree(folder, notes);
+    if (tree.folders.size() == 1 || !split_word_in(folder.name).empty()) tidy_tree(folder, has_labels, notes);
 }
 
 }  // namespace lockstep::data

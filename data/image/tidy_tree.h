@@ -11,7 +11,7 @@ namespace lockstep::data {
 
 /// Merges sibling directories such as "part1" and "part2" that have subdirectories, and removes a directory
 /// that repeats its siblings. The images of a merged directory are then paths, relative to its `path`. Adds a
-/// note on each change, and on directories that may be parts.
-void tidy_tree(ImageTree& tree, std::vector<std::string>& notes);
+/// note on each change, and on directories that may be parts, unless --labels gives the classes.
+void tidy_tree(ImageTree& tree, bool has_labels, std::vector<std::string>& notes);
 
 }  // namespace lockstep::data

@@ -313,8 +313,8 @@ Written ImagesImporter::run(ImageListing& listing) {
         throw Error(Fault::config,
                     fmt::format("--splits leaves the class '{}' without training images",
                                 listing.class_names[static_cast<std::size_t>(image.label)]),
-                    "the first directories are the classes; if the classes are further down, pass a label "
-                    "file with --labels");
+                    "the first directories are the classes; if the classes are further down, rename those "
+                    "to part1, part2 and so on, or pass a label file with --labels");
   if (labels_) require_plausible_classes(labels, listing.class_names, settings_);
   if (!listing.has_splits && listing.splits.size() == 1) draw_test(listing, labels);
   SetWriter writer(settings_);

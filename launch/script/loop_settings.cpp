@@ -40,6 +40,15 @@ bool is_one_of(std::span<const std::string_view> keys, const std::string& settin
   throw Error(Fault::config, "'" + setting + "' does not apply to your own training loop", hint);
 }
 
+void reject_misspelt_section(const std::string& setting) {
+  const std::string section = setting.substr(0, setting.find_first_of(".="));
+  const std::string meant =
+      nearest(section, {"allreduce", "compress", "debug", "exchange", "fsdp", "preset", "sync", "transport"});
+  if (meant.empty() || meant == section) return;
+  throw Error(Fault::config, "unknown setting '" + setting + "'",
+              "did you mean '" + meant + setting.substr(section.size()) + "'?");
+}
+
 /// Throws for the components that need Lockstep's trainer, and for an invalid link.
 void check_components(const Config& config) {
   if (config.part_name("allreduce") == "auto")
@@ -82,11 +91,12 @@ Config with_loop_settings(const Config& base, const std::vector<std::string>& ov
 
 Config with_python_settings(const Config& base, const std::vector<std::string>& overrides) {
   for (const std::string& setting : overrides) {
-    if (!is_one_of(kLibraryKeys, setting) && !is_one_of(kRuleKeys, setting))
-      reject(setting,
-             "the settings are preset, allreduce.*, compress.*, sync.*, exchange.*, transport.*, "
-             "run.deadline_s, "
-             "debug.link and debug.ranks_per_node");
+    if (is_one_of(kLibraryKeys, setting) || is_one_of(kRuleKeys, setting)) continue;
+    reject_misspelt_section(setting);
+    reject(setting,
+           "the settings are preset, allreduce.*, compress.*, sync.*, exchange.*, transport.*, "
+           "run.deadline_s, debug.link and debug.ranks_per_node; `lockstep run` also takes "
+           "fsdp.within_nodes, run.sinks, run.on_nonfinite and run.memory_*");
   }
   Config config = base.with(overrides);
   check_components(config.untracked());

@@ -261,6 +261,7 @@ def test_one_step_is_counted_for_several_and_nested_optimizers(scripts):
         (["missing.py"], "the script 'missing.py' does not exist"),
         (["torchrun", "train.py"], "'torchrun' is not a script"),
         (["--set", "rate.peak=1", "train.py"], "does not apply to your own training loop"),
+        (["--set", "compres.name=auto", "train.py"], "did you mean 'compress.name=auto'?"),
         (["--set", "sync.name=gossip", "train.py"], "use `lockstep train` with a model file"),
         (["--set", "sync={name: diloco, diloco: {delay: 1}}", "train.py"], "sync.diloco.delay"),
         (["--set", "compress.name=powersdg", "train.py"], "powersgd"),

@@ -406,6 +406,9 @@ def test_sites_and_masks_do_not_become_classes_or_samples_in_silence(lockstep):
 
     sites = imported("a", "siteA/cat/1.png", "siteA/dog/2.png", "siteB/cat/3.png")
     assert "siteA, siteB have the subdirectories cat, dog" in sites
+    Path("a.csv").write_text("file,label\n1.png,cat\n2.png,dog\n3.png,cat\n")
+    labelled = lockstep("data", "import", "images", "--input=a", "--labels=a.csv", "--output=l.h5")
+    assert "2 classes: cat, dog" in labelled and "subdirectories" not in labelled
     beside = imported("b", "cat/1.png", "cat/1_mask.png", "dog/2.png")
     assert "1 of the 3 samples in the train split are named like masks" in beside
     below = imported("c", "cat/images/1.png", "cat/masks/1.png", "dog/images/2.png", status=3)

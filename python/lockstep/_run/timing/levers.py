@@ -12,6 +12,7 @@ from ..distributed.context import Context
 from ..distributed.groups import ranks_per_node
 
 WORTHWHILE_SHARE = 0.1  # of the run time, as in trainer/bottleneck/rule.h
+AUTO = "--set compress.name=auto compresses if that is faster"
 
 
 def _for_fsdp(context: Context, parameters: list[Any]) -> list[str]:
@@ -26,7 +27,7 @@ def _for_fsdp(context: Context, parameters: list[Any]) -> list[str]:
             f"{sharding.memory_text(parameters, per_node, len(nodes))}"
         )
     if not context.options.compression.label:
-        advice.append("--set compress.name=int8 sends smaller gradients")
+        advice.append(AUTO)
     return advice
 
 
@@ -48,7 +49,7 @@ def _for_ddp(context: Context, is_on_gpu: bool) -> list[str]:
     """Returns the advice for DDP. On CPUs, the verdict adds a compressor that it has measured."""
     advice = []
     if is_on_gpu and not context.options.compression.label:
-        advice.append("--set compress.name=auto compresses if that is faster")
+        advice.append(AUTO)
     nodes = len(set(context.nodes()))
     if nodes > 1 and ranks_per_node(context.nodes()):
         groups = "" if nodes == 2 else f" --set sync.hybrid.groups={nodes}"
