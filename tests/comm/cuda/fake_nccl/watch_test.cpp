@@ -69,10 +69,10 @@ class NcclWatchTest : public testing::Test {
 
 /// A recorded step may be stuck in any of them, and NCCL waits in each abort for the graph.
 TEST_F(NcclWatchTest, an_expired_wait_ends_all_of_the_family_at_once) {
-  calls.in_abort = [&] {
+  calls.in_abort = [this, once = std::make_shared<std::once_flag>()] {
     EXPECT_TRUE(family->failure().get()) << "streams must fail before kernels are released";
-    if (calls.aborted == 2) released.set_value();
     while (calls.aborted < 2) std::this_thread::yield();
+    std::call_once(*once, [&] { released.set_value(); });
   };
   const std::string told = stand_still();
   EXPECT_EQ(told.find("recorded work (sequence 7, 96 bytes) waited "), 0U) << told;
