@@ -26,4 +26,10 @@ LaunchWatch::Advice LaunchWatch::tick(const LaunchSigns& signs) {
   return Advice::find_lost;
 }
 
+bool LaunchWatch::may_signal(const LaunchSigns& signs) const {
+  // A check writes no status, and ranks cannot write one on a full file system.
+  constexpr int kLongestStart_s = 30;
+  return !signs.status.empty() || startup_s_ >= kLongestStart_s;
+}
+
 }  // namespace lockstep::launch

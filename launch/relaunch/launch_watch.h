@@ -25,6 +25,10 @@ class LaunchWatch {
   /// Returns what the supervisor should do next. Call it once per second while the launcher runs.
   [[nodiscard]] Advice tick(const LaunchSigns& signs);
 
+  /// Returns whether the launcher may get a stop signal. It would kill a rank that the launcher has just
+  /// created and that does not ignore it yet, and the other ranks would then wait in MPI_Init.
+  [[nodiscard]] bool may_signal(const LaunchSigns& signs) const;
+
  private:
   int startup_s_ = 0;
   int next_probe_s_ = 8;

@@ -134,8 +134,9 @@ class JobSupervisor {
   launch::Nodes watch(const launch::LaunchFiles& files, const launch::Nodes& nodes) {
     for (launch::LaunchWatch watch; shell_.launcher_runs();) {
       shell_.sleep(1);
-      pass_on_stop(files);
-      const launch::LaunchWatch::Advice advice = watch.tick(files.signs());
+      const launch::LaunchSigns signs = files.signs();
+      pass_on_stop(files, watch.may_signal(signs));
+      const launch::LaunchWatch::Advice advice = watch.tick(signs);
       if (advice == launch::LaunchWatch::Advice::kill) break;
       if (advice == launch::LaunchWatch::Advice::wait || nodes.size() == 1) continue;
       const launch::Nodes lost = prober_.find_lost(nodes);
@@ -146,9 +147,9 @@ class JobSupervisor {
 
   /// Forwards a stop request to the ranks through the stop file, because a launcher would kill them on
   /// SIGTERM. SIGUSR1 is also sent as a signal, in case the file system is full or slow.
-  void pass_on_stop(const launch::LaunchFiles& files) {
+  void pass_on_stop(const launch::LaunchFiles& files, bool may_signal) {
     files.repeat_stop_request(shell_.terminated() ? "TERM" : shell_.warned() ? "USR1" : "");
-    if (shell_.warned() && !std::exchange(has_warned_, true)) shell_.call("warn");
+    if (may_signal && shell_.warned() && !std::exchange(has_warned_, true)) shell_.call("warn");
   }
 
   /// Starts a task on another node that requeues the job if the batch script's node dies. It prefers an

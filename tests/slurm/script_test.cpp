@@ -205,6 +205,21 @@ TEST_F(BatchScript, a_warning_is_passed_on_to_the_launcher) {
   EXPECT_EQ(calls(), "requeue 7\n");
 }
 
+TEST_F(BatchScript, a_warning_reaches_the_launcher_only_after_the_ranks_have_connected) {
+  // The ranks connect in the supervisor's fifth second after the stop request.
+  std::ofstream(place("seconds")) << "";
+  tool("sleep", R"sh(/bin/sleep 0.02; [ -s runs/q-7/.exit-*.stop ] && echo >>../seconds || exit 0
+(($(wc -l <../seconds) != 5)) || echo status=running >runs/q-7/.outcome)sh");
+  const std::string ranks =
+      "trap 'echo signalled after $(wc -l <../seconds) s; exit 75' USR1; kill -USR2 $PPID; "
+      "while :; do /bin/sleep 0.01; done";
+  EXPECT_EQ(run(kPlain, "CODE=0", ranks), 75);
+  const std::string log = read_all(place("log"));
+  const std::string_view signalled = "signalled after ";
+  ASSERT_TRUE(has("log", std::string(signalled)));
+  EXPECT_GE(std::stoi(log.substr(log.find(signalled) + signalled.size())), 5) << log;
+}
+
 TEST_F(BatchScript, each_task_of_a_sweep_has_its_setting_and_a_folder_named_by_it) {
   Job job = kPlain;
   job.sweep = sweep_tasks({"rate.peak=0.1,0.2", "run.seed=1,2"});
