@@ -100,6 +100,18 @@ bool is_initialised_for_threads() {
   return provided == MPI_THREAD_MULTIPLE;
 }
 
+/// Collective. Over UCX's TCP transport, MPI_Finalize of MPICH can hang: a rank that has closed its endpoints
+/// no longer answers those that have not (pmodels/mpich#6596). It gets so far ahead only if they answer it
+/// from an earlier MPI call, so all ranks first get time to leave their last one.
+void finalise(int ranks) {
+  constexpr std::chrono::milliseconds kBarrierLeftWithin{200};
+  if (ranks > 1 && mpi_library().starts_with("MPICH") && has_loaded_library("libucp")) {
+    MPI_Barrier(MPI_COMM_WORLD);
+    std::this_thread::sleep_for(kBarrierLeftWithin);
+  }
+  MPI_Finalize();
+}
+
 /// An exit handler. If a rank exits with 0 without MPI_Finalize, Hydra kills the others and reports success.
 void abort_instead_of_success(int exit_code, void* /*unused*/) {
   if (exit_code == 0) abort_job(static_cast<int>(Fault::communication));
@@ -251,7 +263,8 @@ class MpiWorld final : public World, public FaultHandler {
     if (job->failed) return;  // unmatched messages could reach a new communicator that reuses an id
     for (MPI_Comm& comm : job->measured) MPI_Comm_free(&comm);
     for (MPI_Comm& comm : job->retired) MPI_Comm_free(&comm);
-    job->world == MPI_COMM_WORLD ? MPI_Finalize() : MPI_Comm_free(&job->world);
+    if (job->world == MPI_COMM_WORLD) return finalise(size_);
+    MPI_Comm_free(&job->world);
   }
 
   /// Of the ranks that did not come to the end.
@@ -325,7 +338,7 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
                   "with MPI_THREAD_MULTIPLE support");
     }
   } catch (...) {
-    MPI_Finalize();  // all ranks come here together
+    finalise(ranks);  // all ranks come here together
     throw;
   }
   if (ranks > 1) tolerate_peer_loss();

@@ -3,6 +3,7 @@ libraries."""
 
 import json
 import re
+import shutil
 
 import h5py
 import numpy as np
@@ -48,6 +49,15 @@ def test_survivor_saves_and_the_run_resumes(run, tmp_path, mpi):
     log = run(*mpirun, "-n", 2, *train, "--resume", "--set", "train.epochs=100000", "--steps", 3)
     assert json.loads((tmp_path / "run/summary.json").read_text())["ranks"] == 2
     assert f"steps    {saved[1]} to" in log and not re.search("OSC UCX|pip package", log), log
+
+
+def test_jobs_end_with_mpich_over_tcp(run, tmp_path):
+    """MPI_Finalize() of MPICH 4.0 hangs in some launches if the ranks call it at once."""
+    mpirun = [launchers("mpich") / "mpirun", "-n", 4]
+    train = [PROGRAM, "train", *TINY, "--steps", 2, "--set", "run.deadline_s=30"]
+    for _ in range(15):
+        run(*mpirun, *train, UCX_TLS="tcp,self")
+        shutil.rmtree(tmp_path / "run")
 
 
 @pytest.mark.parametrize("mpi", ["openmpi", "mpich"])
