@@ -15,7 +15,9 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = Path(os.environ.get("LOCKSTEP_PROGRAM", ROOT / "build/release/lockstep")).absolute()
 DEVICE = os.environ.get("LOCKSTEP_DEVICE", "cpu")
-REDIRECT_LIBRARY = PROGRAM.parent / "lib/liblockstep_redirect.so"
+# The program is at the top of a build directory, but in bin/ of an installation.
+PREFIX = PROGRAM.parents[1] if PROGRAM.parent.name == "bin" else PROGRAM.parent
+REDIRECT_LIBRARY = PREFIX / "lib/liblockstep_redirect.so"
 HUNG_S = 1800  # no healthy wait comes near it, even on an overloaded machine
 
 os.environ["LOCKSTEP_TEST_STRICT"] = "1"  # see python/lockstep/_base/swallowed.py
