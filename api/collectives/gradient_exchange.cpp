@@ -21,10 +21,13 @@ namespace {
 constexpr int kSharedExchanges = 4;
 /// Error feedback divides by the learning rate, so smaller ones count as 0.
 constexpr float kSmallestRate = 1e-20f;
+/// The values with one scale in int8 and int4. The gradients of two tensors can differ by any factor.
+constexpr std::int64_t kScaledBlock = 256;
 
 comm::ExchangeOptions loop_exchange_options(const Config& config, Device device) {
   comm::ExchangeOptions options = comm::exchange_options(config, {});
   options.device = device;
+  options.compression.alignment = kScaledBlock;
   options.compression.tally = std::make_shared<comm::CompressionTally>();
   return options;
 }

@@ -48,7 +48,7 @@ extern "C" int lockstep_private_unused_settings(const char* const* settings, con
 }
 
 /// For the Python package. Checks the `settings` of a training loop, and returns a JSON object with the
-/// "settings" without presets, their "rule", and the notes on "unused" settings of rules.
+/// "settings" without presets, their "rule" and "compression", and the notes on "unused" settings of rules.
 extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks, int resumed,
                                           const char** json) {
   return guarded([&] {
@@ -57,6 +57,7 @@ extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks
     const Config config = launch::with_python_settings(launch::default_loop_config(), overrides);
     nlohmann::json answer{{"settings", launch::without_presets(overrides)},
                           {"rule", launch::loop_rule(config, ranks, resumed != 0)},
+                          {"compression", launch::compression_plan(config)},
                           {"unused", nlohmann::json::object()}};
     for (const UnusedSetting& each : config.unused())
       if (each.key.starts_with("sync.") && !each.is_default) answer["unused"][each.key] = each.note();

@@ -118,7 +118,7 @@ void Compression::add_group(Entry& entry, const Bucket& bucket, const std::strin
     return;
   }
   const Topology topology = placement_of(collectives_, ranks_);
-  const CompressorContext context{.group = make_group(bucket.index, slots),
+  const CompressorContext context{.group = make_group(bucket.index, slots, options_.alignment),
                                   .rank = rank_,
                                   .ranks = ranks_,
                                   .device = device,

@@ -35,9 +35,10 @@ Slot packed_slot(const Piece& piece) {
 
 }  // namespace
 
-Group make_group(int bucket, const std::vector<const Slot*>& slots) {
+Group make_group(int bucket, const std::vector<const Slot*>& slots, std::int64_t alignment) {
   Group group{.bucket = bucket, .pieces = {}, .count = 0};
   for (const Slot* slot : slots) {
+    group.count = round_up(group.count, alignment);
     group.pieces.push_back({slot, group.count, padding_of(*slot)});
     group.count += round_up(slot->stored_count, kSlotAlignment);
   }

@@ -44,8 +44,8 @@ struct Group {
   std::int64_t count = 0;  ///< of the packed array
 };
 
-/// Packs `slots` one behind the other.
-[[nodiscard]] Group make_group(int bucket, const std::vector<const Slot*>& slots);
+/// Packs `slots` one after the other. Each starts at a multiple of `alignment`.
+[[nodiscard]] Group make_group(int bucket, const std::vector<const Slot*>& slots, std::int64_t alignment = 1);
 
 /// What a compressor is made for.
 struct CompressorContext {

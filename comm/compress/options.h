@@ -37,6 +37,7 @@ struct CompressionOptions {
   std::vector<std::string> rules;
   float residual_decay = 1;          ///< part of the residual that is kept from one exchange to the next
   std::int64_t min_elements = 1024;  ///< smaller slots are summed exactly
+  std::int64_t alignment = 1;        ///< slots share no block of this many values
   std::uint64_t seed = 0;
   Momentum momentum;  ///< the optimizer's
   /// First steps that are summed exactly, but for compressors that see to their own start; with 1-bit Adam

@@ -162,6 +162,7 @@ nlohmann::json compression_plan(const Config& config) {
           {"overlap", overlap},
           {"unread", unread},
           {"pattern_notes", comm::other_pattern_notes(options)},
+          {"rounds_per_hop", options.algorithm != nullptr},
           {"on_device", on_device},
           {"levels", levels},
           {"exact_steps", std::max<std::int64_t>(options.exact_steps, 0)}};

@@ -22,7 +22,7 @@ namespace lockstep::launch {
 /// Returns checked `overrides` with the settings of each preset in its place.
 [[nodiscard]] std::vector<std::string> without_presets(const std::vector<std::string>& overrides);
 
-/// Returns the fields of CompressionPlan in python/lockstep/_run/compression_plan.py.
+/// Returns the fields of CompressionPlan in python/lockstep/_base/compression_plan.py.
 [[nodiscard]] nlohmann::json compression_plan(const Config& config);
 
 }  // namespace lockstep::launch

@@ -51,7 +51,7 @@ _TORCH_MODULES = (
     "._loop.asynchronous",
     "._base.batch_norm",
     "._loop.optimizer",
-    "._run.distributed.fsdp",
+    "._run.compression.fsdp",
 )
 _TIMELINE = "use torch.profiler"
 _ABSENT = {
@@ -98,7 +98,7 @@ if TYPE_CHECKING:
     )
     from ._loop.calls import grouped_allreduce_, grouped_reducescatter, reducescatter
     from ._loop.optimizer import DistributedOptimizer
-    from ._run.distributed.fsdp import compress_replicas
+    from ._run.compression.fsdp import compress_replicas
 else:
 
     def __getattr__(name):

@@ -76,7 +76,7 @@ def test_compresses_fsdp_on_a_slow_link(scripts, settings):
 @pytest.mark.parametrize("is_sharded", [False, True], ids=["ddp", "replicas"])
 def test_keeps_the_plain_path_if_the_steps_do_not_wait(scripts, is_sharded):
     unused = """
-    from lockstep._run.distributed import fsdp as _fsdp
+    from lockstep._run.compression import fsdp as _fsdp
     print("exchange:", _fsdp._context.averages[0].exchange)
     """
     script = FSDP if is_sharded else DDP_SCRIPT + "for _ in range(8): step()"

@@ -13,7 +13,7 @@ torch.save((losses, weights), f"{sys.argv[1]}.{rank}")
 """
 DOUBLE = "torch.manual_seed(0); torch.set_default_dtype(torch.float64)"
 AS_ON_GPUS = (
-    "import lockstep._run.distributed.device_exchange as exchange; exchange.DEVICE_TYPES.add('cpu')"
+    "import lockstep._run.compression.device_exchange as exchange; exchange.DEVICE_TYPES.add('cpu')"
 )
 HSDP = """
 from torch.distributed.device_mesh import init_device_mesh
@@ -74,7 +74,8 @@ def test_compressors_save_bytes_and_keep_the_replicas_equal(scripts, model, rank
     losses, weights = train(
         scripts, "low", "compress.name=powersgd", "compress.powersgd.rank=4", ranks=ranks
     )
-    assert percent_sent(scripts) < 20 and not scripts.warnings()
+    assert percent_sent(scripts) < 20 and scripts.warnings()
+    assert all("powersgd loses small gradients" in each for each in scripts.warnings())
     assert not torch.allclose(weights[0], exact[0], atol=1e-4)
     assert losses[-1] - exact_losses[-1] < (exact_losses[0] - exact_losses[-1]) / 3
 
@@ -209,10 +210,10 @@ def test_exchange_on_a_gpu_never_overlaps_other_nccl_calls(scripts, device, call
         f"""
         from unittest.mock import Mock
         import torch
-        from lockstep._run.distributed import compression
+        from lockstep._run.compression import library_exchange
         log = Mock()
         torch.cuda.synchronize = log.synchronize
-        average = compression.LibraryExchange(log, 2)
+        average = library_exchange.LibraryExchange(log, 2)
         log.channel.device = torch.device("{device}")
         log.buckets = [Mock(names=["a"]), Mock(names=["b"])]
         gradient = Mock(is_cpu=False)

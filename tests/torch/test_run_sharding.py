@@ -189,7 +189,8 @@ def test_reduce_scatter_of_plain_fsdp_is_compressed(scripts, ranks, layout, argu
     exact = train(scripts, [], *arguments, ranks=ranks)
     for name, percent, error in ("int8", 25, 3e-4), ("int4", 13, 5e-3):
         weights = train(scripts, [*layout, f"compress.name={name}"], *arguments, ranks=ranks)
-        assert 1e-6 < distance(weights, exact) < error and percent_sent(scripts) == percent
+        # The biases are exact, and each shard is padded to whole blocks.
+        assert 1e-6 < distance(weights, exact) < error and 0 < percent_sent(scripts) - percent < 3
         assert not scripts.warnings() and "has no effect" not in scripts.log
 
 

@@ -170,6 +170,9 @@ def test_operations_on_lists():
     assert [
         each.tolist() for each in private.unflatten_dense_tensors(torch.arange(3), targets)
     ] == [[0, 1], [[2]]]
+    assert list(private.foreach_norm({"a": torch.tensor([3.0, 4.0])})) == [
+        5
+    ] and not private.foreach_norm({})
     private.foreach_zero_(targets)
     assert not any(each.any() for each in targets)
 
@@ -462,6 +465,7 @@ if torch.__version__ >= "2.9":
         assert [each.to_local().tolist() for each in gradients] == [[[1, 1], [1, 1]]]
         assert private_fsdp.uninitialised_fsdp_root(layer._get_fsdp_state()) is None
         assert private_fsdp.fsdp_parameter_name(record) == "weight"
+        assert private_fsdp.fsdp_sizes(record) == (4, 4)
         layer.unshard()
         assert private_fsdp.fsdp_parameters(layer) == [private_fsdp.fsdp_parameter(record)]
         layer.set_all_reduce_hook(print)

@@ -88,6 +88,18 @@ void add_target(const RunSummary::Target& target, RunRecord& run) {
   run.results["seconds to " + target.until] = seconds;
 }
 
+void add_audit(const RunSummary::Audit& audit, RunRecord& run) {
+  add_fact(
+      "audit of compression",
+      audit.failure.empty() ? fmt::format("passed in {} steps", audit.steps) : "failed: " + audit.failure,
+      run);
+  const auto largest =
+      std::ranges::max_element(audit.error_shares, {}, [](const auto& each) { return each.second; });
+  if (largest != audit.error_shares.end())
+    add_fact("largest error share", fmt::format("{:.3g} % in {}", 100 * largest->second, largest->first),
+             run);
+}
+
 void add_results(const RunSummary& summary, RunRecord& run) {
   run.seconds = summary.seconds;
   run.training_loss = real(summary.final_train_loss);
@@ -118,6 +130,7 @@ void add_results(const RunSummary& summary, RunRecord& run) {
     add_fact("compressed data sent by", summary.facts.compression_pattern, run);
   if (summary.compressed_share)
     add_fact("bytes sent, % of uncompressed", fmt::format("{:.3g}", 100 * *summary.compressed_share), run);
+  if (summary.audit) add_audit(*summary.audit, run);
   if (!summary.facts.simulated_link.empty()) add_fact("simulated link", summary.facts.simulated_link, run);
   add_fact("seconds", text(summary.seconds), run);
   if (summary.target) add_target(*summary.target, run);

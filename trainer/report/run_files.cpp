@@ -31,6 +31,10 @@ static void list_fields(JsonFields& field, RunSummary::Target& self) {
   LOCKSTEP_FIELDS(step, seconds, run_s, parts);
 }
 
+static void list_fields(JsonFields& field, RunSummary::Audit& self) {
+  LOCKSTEP_FIELDS(steps, error_shares, failure);
+}
+
 static void list_fields(JsonFields& field, RunFacts& self) {
   LOCKSTEP_FIELDS(ranks, model, parameters, data, device, compressor, global_batch, microbatch,
                   steps_per_epoch);
@@ -54,6 +58,7 @@ void list_fields(JsonFields& field, RunSummary& self) {
   field.when(!self.microbatches_per_rank.empty(), "microbatches_per_rank", self.microbatches_per_rank);
   field.when(self.noise_scale.has_value(), "noise_scale", self.noise_scale);
   field.when(self.compressed_share.has_value(), "compressed_share", self.compressed_share);
+  field.when(self.audit.has_value(), "audit", self.audit);
   field.when(!self.unused_settings.empty(), "unused_settings", self.unused_settings);
 }
 

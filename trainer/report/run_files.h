@@ -37,9 +37,16 @@ struct RunSummary {
     double seconds = kNotRecorded, run_s = kNotRecorded;  ///< with and without start-up
     SpentTime parts = {};
   };
+  /// What the audit of a script's compression has found.
+  struct Audit {
+    std::int64_t steps = 0;
+    NamedValues error_shares;  ///< by tensor
+    std::string failure;
+  };
 
   std::string status;
   std::int64_t steps = -1, samples = -1;
+  std::optional<Audit> audit;
   RunFacts facts = {.ranks = -1, .parameters = -1};
   std::optional<double> final_train_loss, noise_scale, compressed_share;
   std::vector<std::string> unused_settings;

@@ -1,5 +1,5 @@
-// The fused kernels of a script's int8 and int4. python/lockstep/_run/distributed/device_kernels.py compiles
-// them with NVRTC, and device_encoding.py there defines their formats and computes the same bits.
+// The fused kernels of a script's int8 and int4. python/lockstep/_run/compression/kernels.py compiles
+// them with NVRTC, and encoding.py there defines their formats and computes the same bits.
 // Sixteen threads take a block of 256 values, as in rotation.cuh. A row of a payload is the codes of a block
 // and its scale. A block's residual is two rows of int8: that of the last finite step, and the next one.
 #pragma once

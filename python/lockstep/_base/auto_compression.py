@@ -4,10 +4,9 @@ exchange. comm/compress/auto_choice.cpp decides from them."""
 from __future__ import annotations
 
 import contextlib
-import sys
 import time
 from array import array
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from ctypes import c_int64, c_void_p
 from typing import Any
 
@@ -15,6 +14,7 @@ import torch
 
 from .group import Group
 from .library import ask_private
+from .stepping import is_capturing
 
 
 class Choice:
@@ -29,7 +29,7 @@ class Choice:
         """`announce` gets a sentence for the log once the choice is final."""
         self.is_final = setting != "auto"
         self.name = setting if self.is_final else "none"
-        self.exact_steps = max(exact_steps, 0)  # of a new exchange; `auto` counts them down
+        self.exact_steps = max(exact_steps, 0)  # those that are left
         self.group = group
         self.announce = announce
         self.untimed = max(exact_steps, 1)  # the first step has no beginning, and connects
@@ -41,7 +41,7 @@ class Choice:
     @contextlib.contextmanager
     def waiting(self, device: torch.device) -> Iterator[None]:
         """Times a block in which the host, or a GPU's current stream, waits for the exchange."""
-        if self.is_final:
+        if self.is_final or is_capturing():
             yield
         elif device.type == "cuda":
             stream = torch.cuda.current_stream(device)
@@ -55,6 +55,7 @@ class Choice:
 
     def end_step(self) -> bool:
         """Collective until the choice is final. Returns whether `name` has changed."""
+        self.exact_steps = max(self.exact_steps - 1, 0)
         if self.is_final:
             return False
         for began, ended in self.events:
@@ -64,7 +65,6 @@ class Choice:
         before = self.name
         if self.untimed:
             self.untimed -= 1
-            self.exact_steps = max(self.exact_steps - 1, 0)
         else:
             steps, waits = zip(*self.group.allgather_object(own))
             self.times.extend([min(steps), min(waits)])
@@ -75,23 +75,3 @@ class Choice:
                 self.announce(choice["why"])
         self.began, self.wait_s, self.events = time.monotonic(), 0, []
         return self.name != before
-
-    def applied_to(self, settings: Mapping[str, object]) -> dict[str, object]:
-        """Returns the settings for a new exchange, with `name` in place of `auto`."""
-        if settings.get("compress.name") != "auto":
-            return dict(settings)
-        chosen = {**settings, "compress.name": self.name}
-        if self.name != "none" or "compress.exact_steps" in settings:
-            chosen["compress.exact_steps"] = self.exact_steps
-        return chosen
-
-
-def choice_of_loop(settings: Mapping[str, object], group: Group) -> Choice:
-    """Returns the choice for the settings of a DistributedOptimizer, which rank 0 prints."""
-
-    def announce(reason: str) -> None:
-        if (group.parent_ranks or range(group.place.size))[group.place.rank] == 0:
-            print(f"lockstep: {reason}", file=sys.stderr, flush=True)
-
-    exact_steps = int(str(settings.get("compress.exact_steps", 0)))
-    return Choice(str(settings.get("compress.name")), group, exact_steps, announce)

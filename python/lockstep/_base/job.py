@@ -45,6 +45,7 @@ class Job(Group):
 
 _current: Job | None = None
 default_settings: dict[str, str] = {}  # the defaults of init(), from `lockstep run --set`
+audit_findings: Any = None  # where the audits of own loops report, under `lockstep run`
 
 
 def has_optimizers() -> bool:

@@ -14,6 +14,11 @@ def parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:
     return [each for group in optimizer.param_groups for each in group["params"]]
 
 
+def is_capturing() -> bool:
+    """Returns whether the current stream is capturing a CUDA graph."""
+    return bool(torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())
+
+
 class Cycle:
     """Follows the leader. It keeps the id() of optimizers, so that their state can be freed."""
 

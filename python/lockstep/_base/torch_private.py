@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import operator
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import timedelta
 from multiprocessing.process import BaseProcess
@@ -46,6 +46,10 @@ dispatch_modes: Callable[[], int] = torch._C._len_torch_dispatch_stack
 VF: Any = torch._VF  # the kernels that torch.nn.functional calls, such as dropout
 # This function bypasses watch_cudnn_benchmark().
 set_cudnn_benchmark: Callable[[bool], None] = torch._C._set_cudnn_benchmark
+
+
+def foreach_norm(tensors: Mapping[str, torch.Tensor]) -> Sequence[torch.Tensor]:
+    return torch._foreach_norm(list(tensors.values())) if tensors else []
 
 
 def watch_cudnn_benchmark(setter: Callable[[bool], None]) -> None:

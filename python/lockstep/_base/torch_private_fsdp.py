@@ -94,6 +94,11 @@ fsdp_parameter_name: Callable[[Any], str] = operator.attrgetter("_param_fqn")
 fsdp_parameter: Callable[[Any], Any] = operator.attrgetter("sharded_param")
 
 
+def fsdp_sizes(record: Any) -> tuple[int, int]:
+    """Returns the values of a parameter's unsharded gradient, and those of a padded shard."""
+    return record._orig_size.numel(), record.padded_sharded_param_size.numel()
+
+
 def after_fsdp_backward(layer: Any, callback: Callable[[], None]) -> None:
     """Runs `callback` once FSDP has waited for its streams, if this layer ends the backward
     pass."""

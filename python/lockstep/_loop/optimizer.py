@@ -145,12 +145,15 @@ class DistributedOptimizer(torch.optim.Optimizer):
             _adapt_to_adam(resolved.settings)
         of_gradients = _own_settings(resolved.settings)
         self._rule = within = None
+        plan = resolved.compression
         if resolved.rule is not None:
-            self._rule, within = apply_rule(resolved.rule, group, resolved.settings)
-            of_gradients = without("compress", of_gradients)
+            self._rule, within = apply_rule(resolved.rule, group, resolved.settings, plan)
+            of_gradients, plan = without("compress", of_gradients), plan.exact
         for note in resolved.unused.values():
             group.warn(note)
-        self._reducer = Reducer(optimizer, names, op, of_gradients, group, sparse_as_dense, within)
+        self._reducer = Reducer(
+            optimizer, names, op, of_gradients, plan, group, sparse_as_dense, within
+        )
         self._replicas = Replicas(self._reducer, dict(pairs), enabled=check_replicas)
         self.process_set = process_set or global_process_set
         """The `ProcessSet` that was passed to the constructor, or else `global_process_set`."""

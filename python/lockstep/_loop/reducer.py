@@ -18,15 +18,17 @@ from typing import Any
 
 import torch
 
-from .._base.auto_compression import choice_of_loop
+from .._base.audit.levels import make_replicas_equal
 from .._base.collectives import reduce_sparse, reduce_with_gradient
+from .._base.compression_plan import CompressionPlan
 from .._base.exchange import Exchange
 from .._base.group import Group
 from .._base.library import ArgumentError, LockstepError
 from .._base.reduction import Average, ReduceOp, Reduction, Sum
-from .._base.relaxed.links import nan_unless_finite
+from .._base.relaxed.links import Tensors, nan_unless_finite
 from .._base.settings import for_library, setting_list
 from .._base.torch_private import uncompiled
+from .levels import LoopLevels
 from .overlap import Overlap
 
 CPU = torch.device("cpu")
@@ -56,6 +58,7 @@ class Reducer:
         names: Mapping[int, str],
         op: ReduceOp,
         settings: Mapping[str, object],
+        plan: CompressionPlan,
         group: Group,
         sparse_as_dense: bool,
         within: Group | None = None,
@@ -68,7 +71,8 @@ class Reducer:
         self.op = op
         self.reduction = Reduction(op, widens_integers=True)
         self.settings = settings
-        self.choice = choice_of_loop(settings, self.within)
+        self.levels = LoopLevels(plan, self.within)
+        self.choice = self.levels.choice
         if op not in (Average, Sum):
             raise ArgumentError(
                 f"gradients cannot be reduced with {op.name}",
@@ -174,7 +178,9 @@ class Reducer:
                 )
             if self.within is not self.group and gradients:
                 self.share_nonfinite(list(gradients.values()))
-            if self.choice.end_step() and self.exchange is not None:
+            if self.levels.end_step() and self.exchange is not None:
+                if self.levels.audit.failure:
+                    make_replicas_equal(self.within, self.parameters, gradients)
                 self.rebuild(layout, self.exchange.names, {})
         self.overlap.next_step()
         self.reductions += 1
@@ -283,7 +289,7 @@ class Reducer:
         self.bucketed = set()
         if order:
             parameters = {name: self.parameters[name] for name in order}
-            settings = self.choice.applied_to(self.settings)
+            settings = self.levels.start(self.settings, parameters)
             self.exchange = Exchange(self, parameters, settings, self.within)
             reports = self.exchange.compresses and self.group.place.rank == 0
             detour = self.exchange.host_detour() if reports else ""
@@ -309,11 +315,23 @@ class Reducer:
                     index, bucket.pack([gradients.get(name) for name in bucket.names]), rate
                 )
             divisor = self.within.place.size if self.op is Average else 1
-            with self.choice.waiting(self.exchange.channel.device):
-                self.exchange.finish(gradients, divisor, rate)
+            self._finish(self.exchange, gradients, divisor, rate)
         unbucketed = used if self.exchange is None else used.difference(self.exchange.names)
         if unbucketed:
             self._reduce_unbucketed([mine[name] for name in sorted(unbucketed)])
+
+    def _finish(self, exchange: Exchange, gradients: Tensors, divisor: int, rate: float) -> None:
+        """Collective. Completes the exchange under the audit."""
+        audit = self.levels.audit
+        audited = (
+            {name: gradients[name] for name in exchange.names if name in gradients}
+            if audit.is_due
+            else {}
+        )
+        audit.before(audited)
+        with self.choice.waiting(exchange.channel.device):
+            exchange.finish(gradients, divisor, rate)
+        audit.after(audited, 1 / divisor)
 
     def _reduce_unbucketed(self, gradients: list[torch.Tensor]) -> None:
         """Collective. Reduces the gradients in place, with one all-reduce per type and device."""
@@ -332,7 +350,7 @@ class Reducer:
             return {}
         state = self.exchange.state_dict()
         if self.settings.get("compress.name") == "auto" and self.choice.is_final:
-            state["selected"] = self.choice.name
+            state.update(selected=self.choice.name, limits=dict(self.levels.limits))
         return state
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
@@ -353,4 +371,5 @@ class Reducer:
         if "selected" in state and self.settings.get("compress.name") == "auto":
             self.choice.name, self.choice.is_final = state["selected"], True
             self.choice.exact_steps = 0
+            self.levels.limits = dict(state.get("limits", {}))
         self.rebuild(layout, self.bucketable(order), state)

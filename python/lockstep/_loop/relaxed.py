@@ -8,8 +8,9 @@ from collections.abc import Mapping
 
 import torch
 
-from .._base.auto_compression import choice_of_loop
+from .._base.audit.audit import DIFFERENT
 from .._base.collectives import broadcast_from, reduce_with_gradient
+from .._base.compression_plan import CompressionPlan
 from .._base.exchange import Exchange
 from .._base.group import NO_DEADLINE, Group
 from .._base.job import job
@@ -21,12 +22,15 @@ from .._base.relaxed.local_steps import LocalSteps
 from .._base.relaxed.registry import rules
 from .._base.relaxed.rule import Rule
 from .._base.settings import for_library, without
+from .levels import LoopLevels
 
 
 class LibraryLinks(Links):
     """The subgroups of one DistributedOptimizer. They close with `group`."""
 
-    def __init__(self, group: Group, rule: Rule, settings: Mapping[str, object]) -> None:
+    def __init__(
+        self, group: Group, rule: Rule, settings: Mapping[str, object], plan: CompressionPlan
+    ) -> None:
         """Collective over `group`."""
         super().__init__(group.place.rank, group.place.size, rule.groups)
         self.settings = dict(settings)
@@ -36,22 +40,25 @@ class LibraryLinks(Links):
         exact = without("compress", job().settings)
         self.within = _subgroup(group, self.ranks_within, exact)
         self.across = _subgroup(group, self.ranks_across, job().settings)
-        self.choice = choice_of_loop(self.settings, self.across)
+        self.levels = LoopLevels(plan, self.across, rule.period)
         self.exchange: Exchange | None = None
 
     def plan(self, deltas: Tensors) -> None:
         if self.exchange is not None:
             self.exchange.free()
-        settings = for_library(self.choice.applied_to(self.settings))
+        settings = for_library(self.levels.start(self.settings, deltas))
         self.exchange = Exchange(self, deltas, settings, self.across)
 
     def send_deltas(self, deltas: Tensors) -> float:
         assert self.exchange is not None
         before = self.exchange.bytes_sent()
-        with self.choice.waiting(self.device):
+        self.levels.audit.before(deltas)
+        with self.levels.choice.waiting(self.device):
             self.exchange.average(deltas)
+        self.levels.audit.after(deltas, 1 / self.groups)
         sent = self.exchange.bytes_sent() - before
-        if self.choice.end_step():
+        if self.levels.end_step():
+            self.violation = DIFFERENT if self.levels.audit.failure == DIFFERENT else ""
             self.plan(deltas)
         return sent / (ring_share(self.groups) * sum(each.nbytes for each in deltas.values()))
 
@@ -94,13 +101,12 @@ def _barrier_of(group: Group) -> OptionalBarrier:
 
 
 def apply_rule(
-    rule: Rule, group: Group, settings: Mapping[str, object]
+    rule: Rule, group: Group, settings: Mapping[str, object], plan: CompressionPlan
 ) -> tuple[LocalSteps, Group]:
     """Collective. Returns the rule for a new optimizer, and the subgroup for its gradients."""
     barrier = _barrier_of(group)
-    links = LibraryLinks(group, rule, settings)
-    compresses = settings.get("compress.name", "none") != "none" or "compress.rules" in settings
+    links = LibraryLinks(group, rule, settings, plan)
     label = f"optimizer {len(group.helpers)}"
     return rules().add(
-        LocalSteps(rule, links, barrier, label, compresses, group.warn)
+        LocalSteps(rule, links, barrier, label, bool(plan.label), group.warn)
     ), links.within

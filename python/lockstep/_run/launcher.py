@@ -25,10 +25,12 @@ from .._base.relaxed.rule import Rule, resolve
 from .._base.user_code import is_script_thread
 from . import exits, patches, script
 from .check.probe import Probe
-from .distributed import backend, ddp, fsdp, gpu_setup, rendezvous
+from .compression import fsdp
+from .compression.ddp import compressing
+from .compression.stored import Stored
+from .distributed import backend, ddp, gpu_setup, rendezvous
 from .distributed.context import Context
 from .distributed.groups import Groups
-from .distributed.own_codec import OwnState
 from .frozen import use as frozen
 from .nonfinite.watch import Watch
 from .observers import Observers
@@ -89,8 +91,9 @@ class Launcher:
         self.mistakes = Mistakes(groups, directory, models, samples, self.hangs.home)
         self.nonfinite = Watch(options, groups, directory, samples, self.steps, observers)
         timed = self.progress, self.hangs.gpu, self.nonfinite.observations, self.mistakes
-        self.communication = Context(options, groups, directory)
-        self.communication.load_choices()
+        self.communication = Context(
+            options, groups, directory, Stored(options, groups.world, directory)
+        )
         self.monitor = Monitor(self.communication, models, self.restart, *timed)
         try:
             self.log = StepLog(directory.path, groups.world, options, self.progress)
@@ -100,7 +103,6 @@ class Launcher:
         self.traffic = Traffic(self.communication)
         self.relaxation: Relaxation | None = None
         self.rule_state: RuleState | None = None
-        self.own_state: OwnState | None = None
         observers.members += [
             self.monitor,  # is first, so that a step's time excludes the other observers
             *filter(None, [self.probe]),
@@ -115,6 +117,7 @@ class Launcher:
             self.startup,
             self.settings,
             self.traffic,
+            self.communication.stored,
         ]
 
     def run(self) -> int:
@@ -142,6 +145,7 @@ class Launcher:
         """Installs the patches and hooks through which the components see the script."""
         options = self.options
         job.default_settings.update(options.loop_settings)
+        job.audit_findings = self.communication.findings
         stop.supervisor = self.stop.poll
         patches.assign("sys.excepthook", self.except_hook)
         self.restart.install()
@@ -161,8 +165,6 @@ class Launcher:
         if name := options.compression.on_device["own"]["class"]:
             own_compressor.load(name)
             compressor_server.install()
-            self.own_state = OwnState(self.directory)
-            self.observers.members.append(self.own_state)
         workers.install(preloads_script=not is_frozen)
         if self.probe is not None:
             self.probe.install(options.name, self.directory.rank, lambda: bool(self.stop.requested))
@@ -187,7 +189,7 @@ class Launcher:
             self.relaxation.install()
             attach = self.relaxation.attach
         elif compresses:
-            attach = functools.partial(ddp.compressing, self.communication)
+            attach = functools.partial(compressing, self.communication)
         ddp.install(attach, compresses, self.drift.models)
         fsdp.install(self.communication)
 
@@ -316,11 +318,10 @@ class Launcher:
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
-        fields.update(self.settings.finish(stopped=bool(reason)), **self.traffic.summary())
+        fields.update(self.communication.finish(stopped=bool(reason)))
+        fields.update(self.settings.finish(), **self.traffic.summary())
         if self.rule_state is not None:
             fields.update(self.rule_state.finish(stopped=bool(reason)))
-        if self.own_state is not None:
-            self.own_state.finish(stopped=bool(reason))
         self.startup.finish(is_done=not reason)
         self.log.close(
             status, {**fields, **nonfinite, **self.monitor.finish(prints=not divergence)}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 
-from .compression_plan import CompressionPlan
+from .._base.compression_plan import CompressionPlan
 
 SELECTING_A_RULE = "preset", "sync.name=", "sync="
 

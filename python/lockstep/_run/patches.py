@@ -27,6 +27,7 @@ DDP_BUFFERS = f"{DDP}._distributed_broadcast_coalesced"
 DDP_JOINED = f"{DDP}._sync_final_model"
 FSDP = "torch.distributed.fsdp"
 FSDP_START = f"{FSDP}._fully_shard._fsdp_state.FSDPState._lazy_init"
+FSDP_REDUCE = f"{FSDP}._fully_shard._fsdp_param_group.foreach_reduce"
 FILE_FUNCTIONS = (
     *(
         f"{module}.{name}"
@@ -151,9 +152,9 @@ SUPERVISING = (
         "Only with a synchronisation rule: lets a waiting rank take part in that average.",
     ),
     Patch(
-        (FSDP_START, f"{FSDP}.fully_shard"),
-        "Only with a compressor or `fsdp.within_nodes`: attaches the compressor, and replaces the "
-        "mesh.",
+        (FSDP_START, FSDP_REDUCE, f"{FSDP}.fully_shard"),
+        "Only with a compressor or `fsdp.within_nodes`: attaches the compressor, shows it "
+        "the parameters of each reduce-scatter, and replaces the mesh.",
     ),
     Patch(
         (f"{GROUP}.send", f"{GROUP}.recv", f"{GROUP}.recv_anysource"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import faulthandler
+import glob
 import io
 import json
 import os
@@ -19,7 +20,7 @@ from typing import Any, NoReturn
 
 import torch
 
-from .._base.kept.access import OWNER
+from .._base.kept.access import OWNER, own_user_ids, require_own_file
 from .._base.kept.code import write_json
 from .._base.library import (
     COMMUNICATION,
@@ -144,6 +145,7 @@ class RunDirectory:
             self._end_before_start(opened)
         assert opened is not None
         self.path, self.launch = opened
+        self.is_numbered = not options.run_directory
         # Rank 0 has created the directory, but the nodes may share no file system.
         os.makedirs(self.path, exist_ok=True)
         try:
@@ -192,6 +194,20 @@ class RunDirectory:
             )
             return failure
         return str(path), launch
+
+    def left_at_stop(self, name: str) -> Path | None:
+        """Returns the newest file of this name that a stop of the script has left, or None. A
+        command that is repeated without --run-dir has left it in an earlier run directory."""
+        own, found = Path(self.path), []
+        series = glob.escape(own.name.rpartition("-")[0])
+        for each in (
+            own.parent.glob(f"{series}-[0-9]*/{name}") if self.is_numbered else [own / name]
+        ):
+            with contextlib.suppress(OSError):
+                if self.is_numbered:
+                    require_own_file(each, own_user_ids(own / rank_log_name(self.rank)))
+                found.append((each.stat().st_mtime, each))
+        return max(found)[1] if found else None
 
     def refuse(self, error: LockstepError) -> NoReturn:
         """Collective. Ends the job with a checkpoint error, before the script has started."""

@@ -9,7 +9,7 @@ import torch
 START = """
 import sys, torch, torch.distributed as dist, simulated_gpu as gpu
 from torch.nn.parallel import DistributedDataParallel as DDP
-from lockstep._run.distributed import device_exchange
+from lockstep._run.compression import device_exchange
 name, device = sys.argv[1:]
 gpu.configure(order=gpu.DEFERRED)
 dist.init_process_group("nccl" if device == "cuda" else "gloo")
@@ -88,7 +88,10 @@ def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
     torch.testing.assert_close(
         [each[0] for each in results], [each[0] for each in expected], rtol=0, atol=tolerance
     )
-    assert not scripts.warnings() and "runs as PyTorch operations" not in scripts.log
+    assert (
+        len(scripts.warnings()) == scripts.log.count("powersgd loses small") == (settings == MIXED)
+    )
+    assert "runs as PyTorch operations" not in scripts.log
     for _, counted in results:
         assert counted["host_waits"] == 0 and counted["bytes_to_host"] < 100  # the recorded loss
     if model == BUCKETS:

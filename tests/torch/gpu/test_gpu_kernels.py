@@ -10,16 +10,17 @@ from scripted import SCRIPTS
 START = """
 import math, sys, torch, torch.distributed as dist, simulated_gpu as gpu
 from unittest import mock
-from lockstep._run.compression_plan import CompressionPlan
-from lockstep._run.distributed import device_kernels
-from lockstep._run.distributed.device_codecs import Encoding, Ranks, reduce_scatter
-from lockstep._run.distributed.device_exchange import DeviceExchange
+from lockstep._base.compression_plan import CompressionPlan
+from lockstep._run.compression import kernels as device_kernels
+from lockstep._run.compression.ranks import Ranks
+from lockstep._run.compression.reduce_scatter import reduce_scatter
+from lockstep._run.compression.device_exchange import DeviceExchange
 dist.init_process_group("nccl")
 rank, size = dist.get_rank(), dist.get_world_size()
 torch.cuda.set_device(rank)
 GPU, CPU = torch.device("cuda", rank), torch.device("cpu")
 hosts = [str(each // 2) for each in range(size)]
-RANKS = {GPU: Ranks.of(dist.group.WORLD, hosts), CPU: Ranks.of(dist.new_group(backend="gloo"), hosts)}
+RANKS = {GPU: Ranks(dist.group.WORLD, hosts), CPU: Ranks(dist.new_group(backend="gloo"), hosts)}
 INT4 = {"rotate": True, "feedback": True}
 PLAN = CompressionPlan("int4", {"int4": INT4})
 
@@ -33,7 +34,7 @@ def gradients(step, device):
 
 def means(device, steps):
     a, b, c = gradients(0, device).items()
-    exchange = DeviceExchange(PLAN, RANKS[device], [dict([a, b]), dict([c])], 0)
+    exchange = DeviceExchange(PLAN, RANKS[device], [dict([a, b]), dict([c])])
     results = [gradients(step, device) for step in steps]
     for made in results:
         exchange.send({name: made[name] for name in "ab"}, complete=False)
@@ -57,8 +58,11 @@ for order in gpu.IMMEDIATE, gpu.DEFERRED:
 assert not means(CPU, [2])[0].equal(expected[2]), "the residual must matter"
 
 whole = gradients(0, CPU)["a"].view(-1)[:660].bfloat16()
-sums = [reduce_scatter(Encoding("int4", INT4, each), RANKS[each], whole.to(each)).cpu() for each in RANKS]
-torch.testing.assert_close(*sums)
+sums = [torch.empty(660 // size, device=each) for each in RANKS]
+for each, total in zip(RANKS, sums):
+    operations, _ = device_kernels.fastest("int4", True, each)
+    reduce_scatter(operations, RANKS[each], [whole.to(each).view(size, -1)], [total], 1)
+torch.testing.assert_close(*sums, check_device=False)
 """
 COSTS = """
 torch.cuda.synchronize()
@@ -68,7 +72,7 @@ everything = {name: each for bucket in buckets for name, each in bucket.items()}
 parameters = sum(map(torch.numel, everything.values()))
 allocated = torch.cuda.memory_allocated()
 torch.cuda.reset_peak_memory_stats()
-exchange = DeviceExchange(PLAN, RANKS[GPU], buckets, 0)
+exchange = DeviceExchange(PLAN, RANKS[GPU], buckets)
 before = gpu.counters()
 exchange.send(everything, complete=True)
 counted = gpu.counters(before)

@@ -10,7 +10,8 @@ from unittest import mock
 import torch
 import torch.distributed as dist
 
-from lockstep._run.distributed import compression, device_codecs, device_exchange, fsdp
+from lockstep._run.compression import codecs, device_exchange, fsdp
+from lockstep._run.compression.average import Average
 
 SHAPES = {
     "a": (67, 131),
@@ -49,11 +50,8 @@ def average_with(name, on_device, dtype=torch.float32, **settings):
     given = {**job.options.settings, "compress.name": name, **given}
     options = dataclasses.replace(job.options, compression=plan, settings=given)
     device_exchange.DEVICE_TYPES = {"cpu"} if on_device else set()
-    average = compression.Average(
-        dataclasses.replace(job, options=options, averages=[]), dist.group.WORLD
-    )
-    average.reported = True
-    average.plan([gradients(0, dtype)])
+    average = Average(dataclasses.replace(job, options=options, averages=[]), dist.group.WORLD, job)
+    average.create([gradients(0, dtype)])
     return average
 
 
@@ -83,7 +81,7 @@ def compare(name, tolerance, dtype=torch.float32, **settings):
     library = average_with(name, False, dtype, **settings)
     state = library.exchange.exchange.state_dict()["tensors"]  # for the same random start
     with mock.patch.object(
-        device_codecs, "random_factor", lambda tensor, rank, _: state[f"0/powersgd/{tensor}/{rank}"]
+        codecs, "random_factor", lambda tensor, rank, _: state[f"0/powersgd/{tensor}/{rank}"]
     ):
         ours = average_with(name, True, dtype, **settings)
     assert isinstance(ours.exchange, device_exchange.DeviceExchange)
@@ -92,7 +90,7 @@ def compare(name, tolerance, dtype=torch.float32, **settings):
         actual, expected = (result_of(each, step, dtype).float() for each in (ours, library))
         error = (actual - expected).norm() / (expected.norm() + 1e-30)
         assert error <= tolerance, (name, settings, step, error)
-    sent = [torch.tensor(each.exchange.bytes_sent()) for each in (ours, library)]
+    sent = [torch.tensor(each.share() * sum(each.sizes.values())) for each in (ours, library)]
     for each in sent:
         dist.all_reduce(each)
     # the all-reduce algorithms differ

@@ -14,11 +14,11 @@ from unittest import mock
 
 import torch
 
-from lockstep._run.compression_plan import CompressionPlan
-from lockstep._run.distributed import device_kernels
-from lockstep._run.distributed.device_codecs import Ranks
-from lockstep._run.distributed.device_encoding import BLOCK, Operations, Padded, Residual
-from lockstep._run.distributed.device_exchange import DeviceExchange
+from lockstep._base.compression_plan import CompressionPlan
+from lockstep._run.compression import kernels as device_kernels
+from lockstep._run.compression.device_exchange import DeviceExchange
+from lockstep._run.compression.encoding import BLOCK, Operations, Padded, Residual
+from lockstep._run.compression.ranks import Ranks
 
 GPU, CPU = torch.device("cuda", 0), torch.device("cpu")
 FORMATS = ("int4", True), ("int8", False), ("int4", False), ("int8", True)
@@ -78,6 +78,9 @@ def check_any_values_decode_to_the_same_bits(kernels, operations):
 class Alone(Ranks):
     """The first of several ranks, whose collectives take no time and give meaningless values."""
 
+    def __init__(self):
+        self.rank, self.size, self.per_node = 0, 4, 4
+
     def all_to_all(self, rows, peers):
         return rows
 
@@ -97,7 +100,7 @@ def time_exchange(name, label):
     plan = CompressionPlan(name, {name: settings})
     before = torch.cuda.memory_allocated()
     torch.cuda.reset_peak_memory_stats()
-    exchange = DeviceExchange(plan, Alone(None, 0, 4, 4), buckets, 0)
+    exchange = DeviceExchange(plan, Alone(), buckets)
     gpu_ms, host_ms = [], []
     for _ in range(12):
         for each in gradients.values():

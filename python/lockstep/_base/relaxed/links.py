@@ -57,6 +57,7 @@ class Links(abc.ABC):
         self.crossing_bytes = 0.0  # this rank's part of all that its group has contributed
         self.gradient_bytes = 0  # what the group would have contributed under DDP
         self.planned: list[str] = []  # the deltas of the current exchange; clearing it drops that
+        self.violation = ""  # why the groups may have applied different deltas
 
     @abc.abstractmethod
     def plan(self, deltas: Tensors) -> None:

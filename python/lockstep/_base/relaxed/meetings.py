@@ -131,12 +131,13 @@ class Meetings:
 
     def _offer(self, reason: Reason, survey: Survey) -> Offer:
         follows_step = reason in (Reason.PERIOD, Reason.STEP)
+        findings = self.checks.findings(reason is not Reason.READ, follows_step)
         return Offer(
             label=self.label,
             reason=reason,
             has_stepped=self.passes == self.passes_at_step,
             may_differ=self.may_differ(),
-            findings=self.checks.findings(reason is not Reason.READ, follows_step),
+            findings=findings._replace(violation=findings.violation or self.links.violation),
             followed=list(self.outer.parameters()),
             pending=sorted(self.pending),
             state=list(survey.state),

@@ -6,6 +6,7 @@ import os
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from ..compression_plan import CompressionPlan
 from ..library import ask_private
 from ..settings import setting_list
 
@@ -46,6 +47,7 @@ class Resolved(NamedTuple):
     settings: dict[str, str]  # with the values of a preset in its place
     rule: Rule | None
     unused: dict[str, str]  # a note for each setting of a rule that has no effect
+    compression: CompressionPlan
 
 
 def resolve(settings: Mapping[str, object], ranks: int) -> Resolved:
@@ -56,4 +58,5 @@ def resolve(settings: Mapping[str, object], ranks: int) -> Resolved:
         settings=dict(each.split("=", 1) for each in answer["settings"]),
         rule=Rule(**answer["rule"]) if answer["rule"] else None,
         unused=answer["unused"],
+        compression=CompressionPlan(**answer["compression"]),
     )

@@ -1,5 +1,4 @@
-"""Finds the script's DistributedDataParallel models, and compresses their gradients if the job has
-a compressor."""
+"""Finds the script's DistributedDataParallel models, and gives them a communication hook."""
 
 from __future__ import annotations
 
@@ -9,104 +8,15 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-import torch
-import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 
 from ..._base import torch_private
 from .. import patches
-from .compression import COMPRESSIBLE, CPU_BUCKET_MIB, Average
-from .context import Context
 from .groups import Groups
 
+# Small buckets let encoding overlap with sending, as under `lockstep train`.
+CPU_BUCKET_MIB = 4
 DEFAULT_BUCKET = None, 25  # Accelerate passes the default of DDP, in MiB
-
-
-class Hook:
-    """The communication hook of one DDP model. One exchange covers all of DDP's buckets, however it
-    cuts them."""
-
-    def __init__(self, context: Context, model: DistributedDataParallel) -> None:
-        self.process_group = model.process_group
-        self.average = Average(context, model.process_group)
-        self.names = {id(each): name for name, each in model.module.named_parameters()}
-        self.device = next(each for each in model.module.parameters() if each.requires_grad).device
-        self.gradients: dict[str, torch.Tensor] = {}
-        self.buckets: list[dict[str, torch.Tensor]] = []  # the same gradients, as DDP has cut them
-        # By the index of a bucket: its buffer, and the views of its gradients.
-        self.views: dict[int, tuple[torch.Tensor, dict[str, torch.Tensor]]] = {}
-        self.waiting: list[tuple[torch.futures.Future[torch.Tensor], torch.Tensor]] = []
-        self.exact: list[Any] = []  # the uncompressed all-reduces of this step
-        self.steps = 0
-        self.replacement: Any = None  # the script's own hook
-
-    def __call__(self, bucket: Any) -> torch.futures.Future[torch.Tensor]:
-        if self.replacement is not None:
-            return self.replacement(bucket)  # type: ignore[no-any-return]
-        buffer = bucket.buffer()
-        planned = self.average.exchange is not None
-        compressible = (
-            not buffer.is_sparse and buffer.dtype in COMPRESSIBLE and buffer.device == self.device
-        )
-        gradients = self._gradients_of(bucket, buffer) if compressible else {}
-        if gradients:
-            self.gradients.update(gradients)
-            self.buckets.append(gradients)
-        if compressible and planned:
-            result: torch.futures.Future[torch.Tensor] = torch.futures.Future()
-            self.waiting.append((result, buffer))
-        else:
-            work = dist.all_reduce(
-                buffer.div_(len(self.average.members)), group=self.process_group, async_op=True
-            )
-            result = work.get_future().then(lambda done: done.value()[0])
-            self.exact.append(work)
-        if bucket.is_last():
-            self._end_step()
-        elif planned:
-            self.average.send(self.gradients, complete=False)
-        return result
-
-    def give_way(self, hook: Callable[[Any], Any]) -> None:
-        """Passes all later buckets to the script's own hook."""
-        self.replacement = hook
-        if self.average.exchange is None:  # so the run reports compress.name as unused
-            self.average.context.averages.remove(self.average)
-        self.average.context.warn_not_applied(", because the script registers its own DDP hook")
-
-    def _gradients_of(self, bucket: Any, buffer: torch.Tensor) -> dict[str, torch.Tensor]:
-        """Returns the gradients in a bucket by name. The views are cached, because they cost host
-        time."""
-        known, views = self.views.get(bucket.index(), (None, {}))
-        if known is not buffer:
-            pairs = zip(bucket.parameters(), bucket.gradients())
-            views = {self.names[id(each)]: gradient for each, gradient in pairs if each.numel()}
-            self.views[bucket.index()] = buffer, views
-        return views
-
-    def _end_step(self) -> None:
-        """Hands the averaged buckets back to DDP. From step 2 on, it also plans the exchange."""
-        average = self.average
-        with average.choice.waiting(self.device):
-            if average.exchange is not None:
-                average.send(self.gradients, complete=True)
-            for work in () if average.choice.is_final else self.exact:
-                work.wait()
-        average.end_step()
-        self.steps += 1
-        # After step 2, DDP has ordered its buckets as the backward pass completes them.
-        if self.steps >= 2 and self.gradients and average.compressor and average.exchange is None:
-            average.plan(self.buckets)
-        elif self.steps == 2 and not self.gradients:
-            average.context.warn_not_applied(
-                " to a model without dense fp32, bf16 or fp16 gradients"
-            )
-        for result, buffer in self.waiting:
-            result.set_result(buffer)
-        self.gradients = {}
-        self.buckets = []
-        self.waiting = []
-        self.exact = []
 
 
 def _call_hook(state: Callable[[Any], Any], bucket: Any) -> Any:
@@ -126,16 +36,6 @@ def obstacle(model: DistributedDataParallel, groups: Groups) -> str:
     if getattr(model, "skip_all_reduce_unused_params", False):
         return "DDP's skip_all_reduce_unused_params"
     return "" if groups.has_torch_ranks() else "a script that numbers its ranks itself"
-
-
-def compressing(context: Context, model: DistributedDataParallel) -> Hook | None:
-    """Returns a Hook for the model, or None if it cannot have one."""
-    if model.process_group.size() == 1:
-        return None
-    if found := obstacle(model, context.groups):
-        context.warn_not_applied(f", because of {found}")
-        return None
-    return Hook(context, model)
 
 
 def alive(models: list[weakref.ref[DistributedDataParallel]]) -> list[DistributedDataParallel]:

@@ -9,6 +9,7 @@ import itertools
 import os
 import socket
 import sys
+import threading
 import time
 from array import array
 from collections.abc import Callable, Mapping, Sequence
@@ -22,6 +23,7 @@ from ..._base.group import NO_DEADLINE as NO_DEADLINE
 from ..._base.group import Group
 from ..._base.job import current
 from ..._base.library import LockstepError, library
+from ..._base.patching import replaced
 from .. import patches
 from ..exits import flush_files
 
@@ -34,6 +36,17 @@ def ranks_per_node(hosts: Sequence[str]) -> int:
     counts = [len(list(ranks)) for _, ranks in itertools.groupby(hosts)]
     is_regular = len(set(counts)) == 1 and len(counts) == len(set(hosts))
     return counts[0] if is_regular else 0
+
+
+def own_subgroup(partition: list[list[int]]) -> Any:
+    """Collective. Returns this rank's process group in a partition of the default group, with its
+    timeout. If NCCL can split its communicator, it does so once instead of once per group."""
+    world: Any = dist.group.WORLD
+    timeout = torch_private.group_timeout(world)
+    is_bound = getattr(world, "bound_device_id", None) and dist.get_backend() == "nccl"
+    if is_bound and hasattr(dist, "split_group"):
+        return dist.split_group(world, partition, timeout)
+    return dist.new_subgroups_by_enumeration(partition, timeout)[0]
 
 
 class Count(NamedTuple):
@@ -82,6 +95,7 @@ class Groups:
         self.served: dict[str, tuple[Sequence[int], Any]] = {}
         self.workers: list[Any] = []  # the Worker of each connection of backend.py
         self.has_messages = False  # the script has used send() or recv()
+        self.own = threading.local()  # has `is_sending` during Lockstep's own transfers
         self.own_loop = False  # the script has had a DistributedOptimizer
         self.failure: LockstepError | None = None  # the first communication error of that backend
 
@@ -90,7 +104,7 @@ class Groups:
     ) -> Group:
         """Collective over `members`. Returns a new connection, whose calls count if it has a name.
 
-        It stays open until the job ends; connections.py explains why.
+        It stays open until disconnect() or the end of the job.
         """
         group = self.world.subgroup(members, settings)
         library().lockstep_private_quiet(group.comm)
@@ -99,6 +113,15 @@ class Groups:
             earlier = sum(ranks == members for ranks, _ in self.counted.values())
             self.counted[f"{name} {hash(tuple(members))} {earlier}"] = members, group
         return group
+
+    def disconnect(self, group: Group) -> None:
+        """Collective over its members. Frees a connection with its threads and its buffers."""
+        self.connected.remove(group)
+        group.close()
+
+    def own_traffic(self) -> contextlib.AbstractContextManager[None]:
+        """Returns a context in which this thread's sends and receives are not the script's."""
+        return replaced(self.own, "is_sending", True)
 
     def has_torch_ranks(self) -> bool:
         """Returns whether torch.distributed numbers the ranks as MPI does. A script may renumber
@@ -142,7 +165,7 @@ class Groups:
         those."""
 
         def notice(*_: object, **__: object) -> None:
-            self.has_messages = True
+            self.has_messages |= not hasattr(self.own, "is_sending")
 
         for name in "send", "recv", "recv_anysource":
             patches.precede(f"{patches.GROUP}.{name}", notice)

@@ -16,10 +16,9 @@ import torch.distributed as dist
 from torch import nn
 
 from ..._base.drift import checksums
-from ..._base.torch_private import group_timeout
 from ..._base.torch_private_fsdp import fsdp_parameters, is_fsdp_layer
 from .context import Context
-from .groups import ranks_per_node
+from .groups import own_subgroup, ranks_per_node
 
 SETTING = "fsdp.within_nodes"
 COPIES_OF_TRAINED = 4  # the parameter, its gradient, and the two moments of Adam
@@ -115,9 +114,7 @@ class WithinNodes:
         if key not in self.meshes:
             # init_device_mesh() selects the GPU, but its subgroups would lack the script's timeout.
             ranks = init_device_mesh(device, (dist.get_world_size(),)).mesh.view(-1, per_node)
-            timeout = group_timeout(dist.group.WORLD)
-            members = ranks.T.tolist(), ranks.tolist()
-            groups: Any = [dist.new_subgroups_by_enumeration(each, timeout)[0] for each in members]
+            groups: Any = [own_subgroup(each.tolist()) for each in (ranks.T, ranks)]
             names = "dp_replicate", "dp_shard"
             self.meshes[key] = DeviceMesh.from_group(groups, device, ranks, mesh_dim_names=names)
             self.context.note_once(OTHER_MESH)

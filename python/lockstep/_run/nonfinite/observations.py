@@ -25,9 +25,9 @@ import torch
 from torch.optim import Optimizer
 
 from ..._base import torch_private
+from ..._base.stepping import is_capturing
 from ..isolation import Isolated, isolated
 from ..progress.samples import Delivery, Samples
-from ..progress.steps import is_capturing
 from .readback import Number, Readback, local_part, zero
 
 CHECK_EVERY_S = 10.0

@@ -15,12 +15,12 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
-from ..._base.stepping import parameters_of
+from ..._base.stepping import is_capturing, parameters_of
 from ..._base.swallowed import raise_if_own_bug
 from ..._base.torch_private import grad_scale, uncompiled, version_of
 from .. import patches
 from ..isolation import Isolated, isolated
-from .steps import Steps, is_capturing
+from .steps import Steps
 
 # The terms of one step are limited, so that a script that never steps does not accumulate them.
 MOST_TERMS = 4096

@@ -12,22 +12,16 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-import torch
 from torch.optim import Optimizer
 from torch.optim.optimizer import (
     register_optimizer_step_post_hook,
     register_optimizer_step_pre_hook,
 )
 
-from ..._base.stepping import Cycle
+from ..._base.stepping import Cycle, is_capturing
 from ..._base.torch_private import keep_step_hooks_when_compiling, uncompiled
 from .. import patches
 from ..frameworks import is_creating_state
-
-
-def is_capturing() -> bool:
-    """Returns whether the current stream is capturing a CUDA graph."""
-    return bool(torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())
 
 
 class Steps:

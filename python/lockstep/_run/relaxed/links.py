@@ -10,10 +10,12 @@ import torch.distributed as dist
 from torch import nn
 
 from ..._base import torch_private
+from ..._base.audit.audit import DIFFERENT
 from ..._base.relaxed.links import Links, Tensors
 from ..._base.relaxed.rule import Rule
-from ..distributed.compression import Average, in_buckets
+from ..compression.average import Average, in_buckets
 from ..distributed.context import Context
+from ..distributed.groups import own_subgroup
 
 
 class TorchLinks(Links):
@@ -23,14 +25,13 @@ class TorchLinks(Links):
         """Collective."""
         super().__init__(dist.get_rank(), dist.get_world_size(), rule.groups)
         self.world = dist.group.WORLD
-        self.timeout = torch_private.group_timeout(self.world)
-        self.timeout_s = self.timeout.total_seconds()
+        self.timeout_s = torch_private.group_timeout(self.world).total_seconds()
         ranks = range(dist.get_world_size())
         self.within = self._own_group(
             [ranks[first : first + self.members] for first in ranks[:: self.members]]
         )
         self.across = self._own_group([ranks[each :: self.members] for each in range(self.members)])
-        self.deltas = Average(context, self.across, rule.period) if self.groups > 1 else None
+        self.deltas = Average(context, self.across, self, rule.period) if self.groups > 1 else None
         self.has_averaged = False
         # The models since the last synchronisation, by id(), and the buffers that DDP leaves out.
         self.modules: dict[int, tuple[nn.Module, set[str]]] = {}
@@ -41,7 +42,7 @@ class TorchLinks(Links):
             return None
         if len(partition) == 1:
             return self.world
-        return dist.new_subgroups_by_enumeration(list(map(list, partition)), self.timeout)[0]
+        return own_subgroup(list(map(list, partition)))
 
     def contains(self, group: Any) -> bool:
         """Returns whether a process group, or else the default one, is within this group."""
@@ -55,16 +56,15 @@ class TorchLinks(Links):
 
     def plan(self, deltas: Tensors) -> None:
         assert self.deltas is not None
-        self.deltas.plan(in_buckets(deltas))
+        self.deltas.create(in_buckets(deltas))
 
     def send_deltas(self, deltas: Tensors) -> float:
         assert self.deltas is not None
-        before = self.deltas.bytes_sent()
         with self.deltas.choice.waiting(self.device):
             self.deltas.send(deltas, complete=True)
-        share = (self.deltas.bytes_sent() - before) / self.deltas.exact_bytes
-        self.deltas.end_step()
-        if self.deltas.exchange is None:
+        share = self.deltas.share()
+        if self.deltas.end_step({}, {}):
+            self.violation = DIFFERENT if self.deltas.audit.failure == DIFFERENT else ""
             self.plan(deltas)
         return share
 

@@ -33,6 +33,7 @@ from ..._base.relaxed.links import nan_unless_finite
 from ..._base.relaxed.local_steps import LocalSteps
 from ..._base.relaxed.registry import call_site, rules
 from ..._base.relaxed.rule import Rule
+from ..._base.stepping import is_capturing
 from ..._base.torch_private import uncompiled
 from ..._base.user_code import is_script_thread
 from .. import patches
@@ -40,7 +41,6 @@ from ..distributed import ddp
 from ..distributed.context import Context
 from ..distributed.groups import NO_DEADLINE, precede_collective
 from ..frameworks import is_creating_state
-from ..progress.steps import is_capturing
 from .links import TorchLinks
 
 

@@ -7,7 +7,6 @@ directory, with checksums of these weights. A launch that begins from other weig
 from __future__ import annotations
 
 import contextlib
-import pickle
 from pathlib import Path
 from typing import Any
 
@@ -21,13 +20,13 @@ from ..._base.relaxed.registry import rules
 from ..._base.relaxed.rule import Rule
 from ..._base.run_files import OUTER_STATE_FILE
 from ..._base.user_code import is_script_thread
+from ..compression.stored import UNREADABLE
 from ..distributed.context import Context
 from ..observers import Observer
 
 FORMAT = 1
 # Momentum m amplifies updates up to 1 / (1 - m) times. DiLoCo's 0.9 was tuned for 50 to 500 steps.
 HIGH_MOMENTUM, SHORT_PERIOD = 0.8, 50
-UNREADABLE = OSError, RuntimeError, EOFError, pickle.UnpicklingError
 
 
 class RuleState(Observer):
@@ -42,6 +41,7 @@ class RuleState(Observer):
         self.path = Path(directory.path, OUTER_STATE_FILE)
         # These references keep the state of a DistributedOptimizer after the script has dropped it.
         self.instances: list[LocalSteps] = []
+        self.source = directory.left_at_stop(OUTER_STATE_FILE) or self.path
         stored = self._read()
         launches = self.world.allgather_object(stored.get("launch"))
         self.has_stored = launches[0] is not None
@@ -61,7 +61,7 @@ class RuleState(Observer):
     def _read(self) -> dict[str, Any]:
         """Returns the stored state, or nothing if it is missing, damaged or of another rule."""
         with contextlib.suppress(*UNREADABLE):
-            stored: dict[str, Any] = torch.load(self.path, "cpu", weights_only=True, mmap=True)
+            stored: dict[str, Any] = torch.load(self.source, "cpu", weights_only=True, mmap=True)
             if (stored.get("format"), stored.get("rule")) == (FORMAT, self.rule.name):
                 return stored
         return {}
@@ -78,6 +78,7 @@ class RuleState(Observer):
         if any(each.outer.restored for each in rules()):
             self.directory.note(f"{self.setting} continues with the outer state of the last stop")
         else:
+            self.source = self.path  # the other file belongs to another training
             self.directory.note(
                 f"{self.setting} begins without outer momentum, because the script has not "
                 "resumed from the weights of the last stop"
@@ -100,6 +101,7 @@ class RuleState(Observer):
             self._write([each.state_dict() for each in instances])
         elif not stopped:
             self.path.unlink(missing_ok=True)
+            self.source.unlink(missing_ok=True)
         missing = max(first.steps_apart, first.steps_missed)
         if missing and self.rule.groups > 1:
             level = "warning" if missing == first.steps else "note"

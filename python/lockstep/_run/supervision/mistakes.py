@@ -23,6 +23,7 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 from torch.utils.data import DistributedSampler
 
+from ..._base.stepping import is_capturing
 from ..._base.torch_private_fsdp import fsdp_ranks
 from .. import patches
 from ..distributed import ddp
@@ -32,7 +33,6 @@ from ..isolation import Isolated, isolated
 from ..nonfinite.readback import local_part
 from ..observers import Observer
 from ..progress.samples import Batches, Samples
-from ..progress.steps import is_capturing
 from ..run_directory import RunDirectory
 from ..startup.disks import SHARED, mount_of
 from .positions import line_of

@@ -50,7 +50,7 @@ class Settings(Observer):
             return
         # A synchronisation rule reads the settings of its exchange at its first outer step.
         has_exchanged = all(each.outer.last_share for each in rules())
-        if has_exchanged and all(each.is_final for each in self.context.choices):
+        if has_exchanged and all(each.is_settled for each in self.context.averages):
             self.is_reported = True
             self.report()
 
@@ -70,17 +70,8 @@ class Settings(Observer):
                 self.directory.note(notes[key])
         return unused
 
-    def finish(self, stopped: bool) -> dict[str, object]:
+    def finish(self) -> dict[str, object]:
         """Returns fields of summary.json."""
-        for each in self.context.choices:
-            if not each.is_final:
-                self.context.note_once(
-                    f"compress.name=auto was still trying {each.name} when the script ended"
-                )
-        if not stopped:
-            self.context.delete_choices()
-        for average in self.context.averages:
-            average.report()
         unused = self.report() + self.unused_by_rule
         fields: dict[str, object] = {"unused_settings": unused} if unused else {}
         if self.link and "debug.link" not in unused:

@@ -19,7 +19,7 @@ import torch
 from torch import Tensor
 
 from ..._base import torch_private
-from .device_encoding import BLOCK, SIDE, Feedback, Operations, Padded, Residual
+from .encoding import BLOCK, SIDE, Feedback, Operations, Padded, Residual
 
 SOURCE = "comm/compress/cuda/script_kernels.cuh"
 PRELUDE = "comm/compress/cuda/nvrtc_prelude.h"
@@ -48,7 +48,7 @@ def load_nvrtc(major: str, packages: Path) -> ctypes.CDLL:
         for builtins in path.parent.glob(f"libnvrtc-builtins.so.{major}.*"):
             ctypes.CDLL(str(builtins))
         return ctypes.CDLL(str(path))
-    return ctypes.CDLL(f"libnvrtc.so.{major}")
+    return ctypes.CDLL("libnvrtc.so." + ("11.2" if major == "11" else major))
 
 
 def _strings(texts: Sequence[str]) -> ctypes.Array[ctypes.c_char_p]:
@@ -85,7 +85,11 @@ def _call(function: str, *arguments: object) -> None:
 def _load(device: torch.device) -> dict[str, ctypes.c_void_p]:
     """Returns the kernels by name, compiled and loaded for the current device."""
     nvrtc = load_nvrtc(str(torch.version.cuda).partition(".")[0], Path(torch.__file__).parents[1])
-    code = compile_kernels(nvrtc, "sm_{}{}".format(*torch.cuda.get_device_capability(device)))
+    major, minor = torch.cuda.get_device_capability(device)
+    try:
+        code = compile_kernels(nvrtc, f"sm_{major}{minor}")
+    except OSError:  # NVRTC may be older than the GPU, which also runs the code of its family
+        code = compile_kernels(nvrtc, f"sm_{major}0")
     module, kernels = ctypes.c_void_p(), {"encode": ctypes.c_void_p(), "decode": ctypes.c_void_p()}
     torch.cuda.current_stream(device).query()  # makes the GPU's context current
     _call("cuModuleLoadData", ctypes.byref(module), code)

@@ -1,7 +1,7 @@
 """The payloads of bf16, fp16, int8 and int4, computed by PyTorch operations.
 
 A block is 256 values that share a scale, and a row of a payload encodes one block. For int8 and
-int4, the kernels of device_kernels.py compute the same bits with far less memory traffic.
+int4, the kernels of kernels.py compute the same bits with far less memory traffic.
 """
 
 from __future__ import annotations

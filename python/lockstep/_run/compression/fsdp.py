@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
@@ -17,10 +17,10 @@ import torch.distributed as dist
 from ..._base import torch_private
 from ..._base import torch_private_fsdp as private
 from .. import patches
-from . import sharding
-from .compression import COMPRESSIBLE, PATIENT, Average, in_buckets
-from .context import Context
-from .device_codecs import Encoding, Ranks, reduce_scatter
+from ..distributed import sharding
+from ..distributed.context import Context
+from .average import COMPRESSIBLE, Average, in_buckets
+from .reduce_scatter import ReduceScatter
 
 _context: Context | None = None  # for compress_replicas(); set if the job compresses
 
@@ -33,8 +33,8 @@ class Replicas:
     low-rank compressors need, and one connection serves all layers.
     """
 
-    def __init__(self, average: Average) -> None:
-        self.average = average
+    def __init__(self, context: Context, group: Any) -> None:
+        self.average = Average(context, group, self)
         self.pending = False
         # These are FSDP's records of the parameters, because to_empty() and loading replace the
         # tensors.
@@ -46,13 +46,13 @@ class Replicas:
     def allreduce(self, tensors: list[torch.Tensor], options: Any) -> Any:
         """Defers the all-reduce of a layer. torch.distributed.all_reduce() calls this method."""
         self.pending = True
-        if self.average.compressor:
+        if self.average.plan.label:
             if options.reduceOp != dist.ReduceOp.AVG:
                 tensors[0].mul_(self.size())  # so that the later average is the sum
             return None
         # Without a compressor from `auto`, the transfer overlaps the pass, on FSDP's own stream.
         with self.average.choice.waiting(tensors[0].device):
-            work = self.average.process_group.allreduce(tensors, options)
+            work = self.average.ranks.group.allreduce(tensors, options)
             if work is not None:
                 work.wait()
         return work
@@ -63,90 +63,23 @@ class Replicas:
         if not self.pending:
             return
         self.pending = False
-        if self.average.compressor:
-            self._send()
-        self.average.end_step()
+        parameters = {name: private.fsdp_parameter(each) for name, each in self.parameters.items()}
+        gradients = {name: each.grad for name, each in parameters.items() if each.grad is not None}
+        if self.average.plan.label:
+            self._send(gradients)
+        self.average.end_step(parameters, gradients)
 
-    def _send(self) -> None:
-        gradients = {
-            name: private.fsdp_parameter(each).grad for name, each in self.parameters.items()
-        }
-        shards = {name: each.to_local() for name, each in gradients.items() if each is not None}
+    def _send(self, gradients: dict[str, Any]) -> None:
+        shards = {name: each.to_local() for name, each in gradients.items()}
         shards = {name: each for name, each in shards.items() if each.numel()}
         if not shards and self.average.exchange is None:
             return
         # A parameter may have been unfrozen since the exchange was planned.
-        if self.average.exchange is None or shards.keys() - set(self.average.exchange.names):
-            self.average.plan(in_buckets(shards))
+        if self.average.exchange is None or shards.keys() - self.average.sizes.keys():
+            self.average.create(in_buckets(shards))
         first = private.fsdp_parameter(next(iter(self.parameters.values())))
         with self.average.choice.waiting(first.device):
             self.average.send(shards, complete=True)
-
-
-class ReduceScatter:
-    """Takes the place of FSDP's reduce-scatter in one process group.
-
-    It has no error feedback, because the residuals would be as large as the unsharded model.
-    """
-
-    def __init__(self, context: Context, group: Any) -> None:
-        self.context = context
-        self.members = dist.get_process_group_ranks(group)
-        nodes = context.nodes()
-        self.ranks = Ranks.of(group, [nodes[each] for each in self.members])
-        connection = context.groups.world  # only `auto` communicates
-        if context.options.compression.name == "auto":
-            connection = context.groups.connect(self.members, PATIENT)
-        self.choice = context.choice(connection, context.options.compression.exact_steps)
-        self.step = context.directory.step  # of the last call
-        self.encodings: dict[str, Encoding] = {}
-        self.is_reported = False
-        context.reduce_scatters.append(self)
-
-    @staticmethod
-    def allocate(size: Sequence[int], *, dtype: torch.dtype, device: torch.device) -> torch.Tensor:
-        return torch.empty(size, dtype=dtype, device=device)
-
-    def __call__(
-        self,
-        output_tensor: torch.Tensor,
-        input_tensor: torch.Tensor,
-        group: Any,
-        op: Any,
-        async_op: bool = False,
-    ) -> None:
-        if self.step != self.context.directory.step:
-            self.step = self.context.directory.step
-            self.choice.end_step()
-        name = "none" if self.step < self.choice.exact_steps else self.choice.name
-        with self.choice.waiting(input_tensor.device):
-            share = self._reduce(name, output_tensor, input_tensor, op)
-        if name != "none" and self.choice.is_final and not self.is_reported:
-            self.is_reported = True
-            self.context.note_once(
-                f"{name} sends {100 * share:.0f} % of the bytes of FSDP's reduce-scatter; the "
-                "all-gathers of the weights stay exact"
-            )
-
-    def _reduce(self, name: str, output: torch.Tensor, whole: torch.Tensor, op: Any) -> float:
-        """Collective. Reduces with this compressor, and returns the share of the bytes sent."""
-        if name == "none":
-            exact = getattr(dist, "reduce_scatter_single", None) or dist.reduce_scatter_tensor
-            exact(output, whole, op, self.ranks.group)
-            return 1
-        if name not in self.encodings:
-            settings = self.context.options.compression.on_device[name]
-            self.encodings[name] = Encoding(name, settings, whole.device)
-            for text in self.encodings[name].notes:
-                self.context.note_once(text)
-        factor = 1.0
-        if op == dist.ReduceOp.AVG:
-            factor = 1 / self.ranks.size
-        elif op != dist.ReduceOp.SUM:  # set_gradient_divide_factor() selects PREMUL_SUM
-            _, factor = op.__getstate__()  # older releases have no `op.factor`
-        with torch_private.without_autocast():
-            output.copy_(reduce_scatter(self.encodings[name], self.ranks, whole).mul_(factor))
-        return self.encodings[name].bytes_per_value / whole.itemsize
 
 
 def _obstacle(context: Context, layer: Any, groups: list[private.FsdpGroup]) -> str:
@@ -163,11 +96,11 @@ def _obstacle(context: Context, layer: Any, groups: list[private.FsdpGroup]) -> 
         return f"in PyTorch {torch.__version__}; that needs 2.9 or later"
     if first.replicas and any(map(torch_private.gradient_hooks, parameters)):
         return "with an optimizer in the backward pass"
-    is_dense = set(plan.levels or [plan.name]) <= plan.on_device.keys() - {"powersgd", "own"}
-    if not first.replicas and (plan.rules or not is_dense):
+    names = {*(plan.levels or [plan.name]), *(name for _, name in plan.rules)}
+    if not (first.replicas or names <= plan.on_device.keys() - {"powersgd", "own"}):
         return (
             "without replicas, whose reduce-scatter takes only bf16, fp16, int8 or int4, without "
-            "compress.rules or stochastic rounding; fsdp.within_nodes=true creates replicas"
+            "stochastic rounding; fsdp.within_nodes=true creates replicas"
         )
     return ""
 
@@ -201,7 +134,7 @@ def _compress(context: Context, model: torch.nn.Module) -> None:
             layer.set_custom_reduce_scatter(scatters[group.shards])
             continue
         if group.replicas not in replicas:
-            replicas[group.replicas] = Replicas(Average(context, group.replicas))
+            replicas[group.replicas] = Replicas(context, group.replicas)
         known = replicas[group.replicas].parameters
         for record in group.records:
             # FSDP names its records at the first pass, which may come after compress_replicas().
@@ -210,7 +143,8 @@ def _compress(context: Context, model: torch.nn.Module) -> None:
             )
             known[name or str(len(known))] = record
         private.replace_fsdp_replicas(layer, replicas[group.replicas])
-    for each, layer in itertools.product(replicas.values(), layers):
+    stand_ins: list[Any] = [*replicas.values(), *scatters.values()]
+    for each, layer in itertools.product(stand_ins, layers):
         private.after_fsdp_backward(layer, each.after_backward)
 
 
@@ -242,6 +176,7 @@ def install(context: Context) -> None:
     def patch() -> None:
         with contextlib.suppress(KeyError, AttributeError):  # FSDP2 is there from PyTorch 2.6 on
             patches.wrap(patches.FSDP_START, initialise_and_prepare)
+            patches.precede(patches.FSDP_REDUCE, ReduceScatter.before_reduce)
             if within_nodes is not None:
                 patches.wrap(f"{patches.FSDP}.fully_shard", within_nodes.shard)
 

@@ -8,7 +8,6 @@ the first.
 from __future__ import annotations
 
 import contextlib
-import fnmatch
 import math
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -17,14 +16,17 @@ import torch
 import torch.distributed as dist
 
 from ..._base import torch_private
-from ..compression_plan import CompressionPlan
-from .device_codecs import Codec, Ranks, Tensors, TwoShot, make_codec, matrix_shape
+from ..._base.compression_plan import CompressionPlan
+from .codecs import Tensors, TwoShot, make_codec
 from .own_codec import OwnCodec
+from .ranks import Ranks
 
 DEVICE_TYPES = {"cuda"}  # on CPUs, the compressors of the library are faster
 # Uncompressed tensors wait for later buckets until they have this many values, and share an
 # all-reduce.
 EXACT_VALUES = 1 << 18
+# With more ranks, latency dominates, so compressed tensors wait until each rank has this share.
+FEW_RANKS, SHARE_VALUES = 16, 1 << 16
 
 
 def is_supported(plan: CompressionPlan, device: torch.device, group: Any) -> bool:
@@ -38,76 +40,43 @@ def is_supported(plan: CompressionPlan, device: torch.device, group: Any) -> boo
     return suits_device and names <= plan.on_device.keys()
 
 
-def _compressor_of(plan: CompressionPlan, name: str, gradient: torch.Tensor) -> str:
-    """Returns the compressor of a gradient, as comm/compress/rules.cpp chooses it.
-
-    The only wildcards of a rule are * and ?.
-    """
-    if gradient.ndim < 2 or gradient.numel() < plan.min_elements:
-        return "none"
-    matching = (
-        each
-        for pattern, each in plan.rules
-        if fnmatch.fnmatchcase(name, pattern.replace("[", "[[]"))
-    )
-    chosen: str = next(matching, plan.name)
-    if chosen != "powersgd":
-        return chosen
-    settings = plan.on_device[chosen]
-    shrinks = gradient.numel() >= settings["min_ratio"] * settings["rank"] * sum(
-        matrix_shape(gradient)
-    )
-    return chosen if shrinks else "none"
-
-
-def _divide(plan: CompressionPlan, buckets: Sequence[Tensors]) -> Iterator[tuple[str, Tensors]]:
+def _divide(
+    plan: CompressionPlan, buckets: Sequence[Tensors], ranks: int
+) -> Iterator[tuple[str, Tensors]]:
     """Yields each compressor with the gradients of one data type that it sends together."""
     groups: dict[tuple[str, torch.dtype], dict[str, torch.Tensor]] = {}
     for bucket in buckets:
         for name, each in bucket.items():
-            groups.setdefault((_compressor_of(plan, name, each), each.dtype), {})[name] = each
+            groups.setdefault((plan.compressor_of(name, each), each.dtype), {})[name] = each
         for (compressor, dtype), tensors in list(groups.items()):
-            if (
-                compressor != "none"
-                or bucket is buckets[-1]
-                or sum(map(torch.numel, tensors.values())) >= EXACT_VALUES
-            ):
+            fewest = SHARE_VALUES * ranks if ranks > FEW_RANKS else 0
+            fewest = EXACT_VALUES if compressor == "none" else fewest
+            if bucket is buckets[-1] or sum(map(torch.numel, tensors.values())) >= fewest:
                 yield compressor, groups.pop((compressor, dtype))
 
 
 class DeviceExchange:
     """Averages the gradients of a model in compressed parts, on their own device.
 
-    `buckets` are in the order in which the backward pass completes them. The first `exact_steps`
-    steps are not compressed.
+    `buckets` are in the order in which the backward pass completes them.
     """
 
-    def __init__(
-        self, plan: CompressionPlan, ranks: Ranks, buckets: Sequence[Tensors], exact_steps: int
-    ) -> None:
-        self.names = [name for bucket in buckets for name in bucket]
+    def __init__(self, plan: CompressionPlan, ranks: Ranks, buckets: Sequence[Tensors]) -> None:
         self.overlap = plan.overlap
-        self.exact_steps = exact_steps
-        device = buckets[0][self.names[0]].device
+        device = next(iter(buckets[0].values())).device
         self.stream = torch.cuda.Stream(device, priority=-1) if device.type == "cuda" else None
         self.sent = 0  # parts of this step
-        self.total_bytes = 0
         # The norms of the parts' results, which are equal on all ranks.
         self.norms: list[torch.Tensor] = []
-
-        def parts(plan: CompressionPlan) -> list[Codec]:
-            return [
+        with torch.inference_mode(False), self._on_own_stream():
+            self.parts = [
                 OwnCodec(ranks, each, plan.on_device[name])
                 if name == "own"
                 else make_codec(name, plan.on_device[name], ranks, each)
-                for name, each in _divide(plan, buckets)
+                for name, each in _divide(plan, buckets, ranks.size)
             ]
-
-        with torch.inference_mode(False), self._on_own_stream():
-            self.compressed = parts(plan)
-            self.exact = parts(plan._replace(name="none", rules=())) if exact_steps else []
-        self.has_state = any(part.state for part in self.compressed)
-        self.notes = {note for part in self.compressed for note in part.notes}
+        self.has_state = any(part.state for part in self.parts)
+        self.notes = {note for part in self.parts for note in part.notes}
 
     @contextlib.contextmanager
     def _on_own_stream(self) -> Iterator[None]:
@@ -127,7 +96,7 @@ class DeviceExchange:
         if not (complete or self.overlap):
             return
         with self._on_own_stream():
-            for part in (self.exact if self.exact_steps else self.compressed)[self.sent :]:
+            for part in self.parts[self.sent :]:
                 if not (complete or part.sizes.keys() <= gradients.keys()):
                     return
                 extents = part.average(gradients)
@@ -135,7 +104,6 @@ class DeviceExchange:
                     norm = torch.linalg.vector_norm(extents, math.inf, dtype=torch.float32)
                     self.norms.append(norm)
                 self.sent += 1
-                self.total_bytes += part.bytes
             if complete:
                 self._end_step()
         if complete and self.stream is not None:
@@ -145,18 +113,14 @@ class DeviceExchange:
         """Commits the compressors' state, unless a result of this step was NaN or Inf."""
         if self.has_state:
             is_finite = torch.stack(self.norms).max() < math.inf
-            for part in self.compressed:
+            for part in self.parts:
                 part.end_step(is_finite)
         self.sent = 0
         self.norms = []
-        self.exact_steps = max(self.exact_steps - 1, 0)
 
     def has_two_shot(self) -> bool:
         """Returns whether a part is sent by other collectives than all-reduces."""
-        return any(isinstance(part, TwoShot) for part in self.compressed)
-
-    def bytes_sent(self) -> int:
-        return self.total_bytes
+        return any(isinstance(part, TwoShot) for part in self.parts)
 
     def free(self) -> None:
-        self.compressed = self.exact = []
+        self.parts = []

@@ -6,106 +6,43 @@ None reads a value on the host, so on a GPU they only enqueue work on the curren
 
 from __future__ import annotations
 
-import functools
 import itertools
 import math
 import zlib
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 import torch
-import torch.distributed as dist
 
-from . import device_kernels
-from .device_encoding import BLOCK, HALVES, Feedback, Padded, Residual
-from .groups import ranks_per_node
+from . import kernels
+from .encoding import BLOCK, HALVES, Feedback, Padded, Residual
+from .ranks import Ranks
 
 Tensors = Mapping[str, torch.Tensor]
-ALIGNMENT = 64  # tensors start at multiples of this, as in comm/compress/compressor.h
+# NCCL copies byte by byte unless a share starts at a multiple of 16 bytes, which 8 rows are.
+ALIGNED_ROWS = 8
 # Below this fraction of its length, an orthogonalised vector is only rounding error.
 VANISHED = 1e-6
 
 
-@functools.lru_cache(maxsize=None)
-def _make_room_once(group_id: int, peers: range) -> None:
-    """Releases PyTorch's cached GPU memory, because NCCL allocates buffers for new peers."""
-    torch.cuda.empty_cache()
+def share_size(values: int) -> int:
+    """Returns the padded size of a rank's share. A small one is not worth aligning."""
+    multiple = BLOCK * (ALIGNED_ROWS if values > 32 * ALIGNED_ROWS * BLOCK else 1)
+    return values + -values % multiple
 
 
-class Ranks(NamedTuple):
-    """A process group, and how its ranks are placed on the nodes."""
-
-    group: Any
-    rank: int
-    size: int
-    per_node: int  # `size`, unless the ranks fill several nodes equally and in order
-
-    @staticmethod
-    def of(group: Any, hosts: Sequence[str]) -> Ranks:
-        """Returns the placement of a process group whose members run on `hosts`."""
-        per_node = ranks_per_node(hosts)
-        return Ranks(
-            group, dist.get_rank(group), len(hosts), per_node if per_node > 1 else len(hosts)
-        )
-
-    def _run(self, collective: Callable[..., Any], *arguments: object) -> None:
-        """Runs a collective on NCCL's own stream, in order with DDP's. The host does not wait."""
-        collective(*arguments, group=self.group, async_op=True).wait()
-
-    def all_reduce(self, tensor: torch.Tensor) -> torch.Tensor:
-        self._run(dist.all_reduce, tensor)
+def _in_memory_order(tensor: torch.Tensor) -> torch.Tensor:
+    """Returns a view whose axes have the order of their strides, as a kernel reads it in place."""
+    if tensor.is_contiguous():
         return tensor
-
-    def all_reduce_bytes(self, size: int) -> int:
-        """Returns the bytes that one rank sends in a ring all-reduce of `size` bytes."""
-        return 2 * (self.size - 1) * size // self.size
-
-    def stages(self) -> list[range]:
-        """Returns the peers of each stage: those on this node, then those of this local rank."""
-        local_rank = self.rank % self.per_node
-        first = self.rank - local_rank
-        stages = range(first, first + self.per_node), range(local_rank, self.size, self.per_node)
-        return [peers for peers in stages if len(peers) > 1]
-
-    def all_to_all(self, rows: torch.Tensor, peers: range) -> torch.Tensor:
-        """Sends an equal share of the rows to each peer, and returns the received rows."""
-        _make_room_once(id(self.group), peers)
-        received = torch.empty_like(rows)
-        is_everyone = len(peers) == self.size
-        if is_everyone or not rows.is_cuda:
-            shares = [len(rows) // len(peers) * (rank in peers) for rank in range(self.size)]
-            splits = None if is_everyone else shares
-            self._run(dist.all_to_all_single, received, rows, splits, splits)
-            return received
-        # With splits of zero, NCCL would still connect to all other ranks, and wait for them.
-        transfers = []
-        for peer, share, place in zip(peers, rows.chunk(len(peers)), received.chunk(len(peers))):
-            if peer == self.rank:
-                place.copy_(share)
-                continue
-            address = dist.get_global_rank(self.group, peer), self.group
-            transfers.append(dist.P2POp(dist.isend, share, *address))
-            transfers.append(dist.P2POp(dist.irecv, place, *address))
-        for work in dist.batch_isend_irecv(transfers):
-            work.wait()
-        return received
-
-    def all_gather(self, rows: torch.Tensor) -> torch.Tensor:
-        """Returns the rows of all ranks in the order of stages(): by local rank, then by node."""
-        gathered = rows.new_empty(self.size * len(rows), rows.shape[1])
-        self._run(
-            getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor, gathered, rows
-        )
-        if self.per_node == self.size:
-            return gathered
-        return (
-            gathered.view(-1, self.per_node, rows.numel()).transpose(0, 1).reshape(gathered.shape)
-        )
+    return tensor.permute(sorted(range(tensor.ndim), key=tensor.stride, reverse=True))
 
 
 class Codec:
     """An all-reduce of tensors as `dtype`, as in PyTorch's allreduce_hook and
     fp16_compress_hook."""
+
+    uses_axes = False  # otherwise the order of a tensor's values does not matter
 
     def __init__(self, ranks: Ranks, tensors: Tensors, dtype: torch.dtype = torch.float32) -> None:
         self.ranks = ranks
@@ -114,8 +51,6 @@ class Codec:
         self.sizes = {name: each.numel() for name, each in tensors.items()}
         self.shapes = {name: each.shape for name, each in tensors.items()}
         self.empty = next(iter(tensors.values())).new_empty(0)
-        # The bytes that this rank sends per step.
-        self.bytes = ranks.all_reduce_bytes(sum(self.sizes.values()) * dtype.itemsize)
         self.state: list[torch.Tensor] = []  # residuals and factors
         self.notes: list[str] = []  # for the log
 
@@ -126,6 +61,7 @@ class Codec:
             gradients[name] if name in gradients else self.empty.new_zeros(shape)
             for name, shape in self.shapes.items()
         ]
+        tensors = tensors if self.uses_axes else list(map(_in_memory_order, tensors))
         return self._average(Padded(tensors, list(self.sizes.values())))
 
     def _average(self, values: Padded) -> torch.Tensor:
@@ -141,31 +77,6 @@ class Codec:
         """Keeps the new residuals and factors of a step, unless the step had NaN or Inf."""
 
 
-class Encoding:
-    """The fastest implementation of bf16, fp16, int8 or int4 on a device."""
-
-    def __init__(self, name: str, settings: Mapping[str, Any], device: torch.device) -> None:
-        rotates = bool(settings.get("rotate"))
-        self.operations, self.notes = device_kernels.fastest(name, rotates, device)
-        self.bytes_per_value = self.operations.row_bytes / BLOCK
-
-
-def reduce_scatter(encoding: Encoding, ranks: Ranks, whole: torch.Tensor) -> torch.Tensor:
-    """Collective. Returns the fp32 sum of this rank's part of a flat tensor, sent in this
-    encoding."""
-    parts, operations = whole.view(ranks.size, -1).unbind(), encoding.operations
-    total = torch.empty_like(parts[0], dtype=torch.float32)
-    size = len(total) + -len(total) % BLOCK
-    # The stages deliver the parts by local rank, and then by node.
-    ordered = [part for first in range(ranks.per_node) for part in parts[first :: ranks.per_node]]
-    payload = operations.encode(Padded(ordered, [size] * ranks.size), None)
-    *earlier, last = ranks.stages()
-    for peers in earlier:
-        payload = operations.encode_sum(ranks.all_to_all(payload, peers), len(peers), 1, None)
-    operations.decode(ranks.all_to_all(payload, last), len(last), Padded([total], [size]))
-    return total
-
-
 class TwoShot(Codec):
     """Each rank receives its chunk of all ranks' encoded values, and sends the encoded mean to all.
 
@@ -176,16 +87,21 @@ class TwoShot(Codec):
     to the sum, and stores its own error in that place.
     """
 
-    def __init__(self, ranks: Ranks, tensors: Tensors, encoding: Encoding, feedback: bool) -> None:
+    def __init__(
+        self, ranks: Ranks, tensors: Tensors, name: str, settings: Mapping[str, Any]
+    ) -> None:
         super().__init__(ranks, tensors)
-        self.operations, self.notes = encoding.operations, encoding.notes
+        self.operations, self.notes = kernels.fastest(
+            name, bool(settings.get("rotate")), self.empty.device
+        )
         self.stages = ranks.stages()
-        self.sizes = {name: size + -size % ALIGNMENT for name, size in self.sizes.items()}
-        self.sizes[next(reversed(self.sizes))] += -sum(self.sizes.values()) % (BLOCK * ranks.size)
-        blocks = sum(self.sizes.values()) // BLOCK
-        self.bytes = 2 * (blocks - blocks // ranks.size) * self.operations.row_bytes
+        # Tensors share no block, because their scales can differ by any factor.
+        self.sizes = {key: size + -size % BLOCK for key, size in self.sizes.items()}
+        values = sum(self.sizes.values())
+        blocks = ranks.size * share_size(math.ceil(values / ranks.size)) // BLOCK
+        self.sizes[next(reversed(self.sizes))] += blocks * BLOCK - values
         self.residuals: list[Feedback] = [None] * (1 + len(self.stages))  # per encoding
-        if not feedback:
+        if not settings["feedback"]:
             return
         self.roles = torch.arange(2, device=self.empty.device)
         row_bytes = self.operations.of_residual().row_bytes
@@ -236,6 +152,8 @@ class PowerSgd(Codec):
     PyTorch's powerSGD_hook synchronises the device for each bucket, and keeps a NaN in its state.
     """
 
+    uses_axes = True
+
     def __init__(self, ranks: Ranks, tensors: Tensors, rank: int, feedback: bool) -> None:
         tensors = dict(sorted(tensors.items(), key=lambda item: matrix_shape(item[1])))
         super().__init__(ranks, tensors)
@@ -253,7 +171,6 @@ class PowerSgd(Codec):
         self.identity = torch.eye(rank, dtype=torch.float64, device=start.device)
         self.state = [start, start.new_zeros(sum(self.sizes.values()))] if feedback else [start]
         self.pending: list[torch.Tensor] = []  # the values of `state` after this step
-        self.bytes = ranks.all_reduce_bytes((self.p_size + len(start)) * start.itemsize)
 
     def _mean(self, values: torch.Tensor) -> torch.Tensor:
         old_q, *residual = self.state
@@ -315,5 +232,4 @@ def make_codec(name: str, settings: Mapping[str, Any], ranks: Ranks, tensors: Te
         # Without error feedback, a plain all-reduce suffices. It would not reveal its rounding
         # errors.
         return Codec(ranks, tensors, HALVES[name])
-    device = next(iter(tensors.values())).device
-    return TwoShot(ranks, tensors, Encoding(name, settings, device), settings["feedback"])
+    return TwoShot(ranks, tensors, name, settings)

@@ -1,0 +1,1 @@
+"""Checks a lossy exchange while it runs, for scripts and own loops."""

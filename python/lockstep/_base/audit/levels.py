@@ -1,0 +1,170 @@
+"""The compressor of each tensor: the setting, the level that `auto` has selected, and what the
+audit allows."""
+
+from __future__ import annotations
+
+import gc
+import json
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import cast
+
+import torch
+
+from ..auto_compression import Choice
+from ..compression_plan import FAR_OFF, CompressionPlan
+from ..group import Group
+from ..messages import listing
+from ..stepping import is_capturing
+from .audit import PERIOD, Audit, Share
+
+# Simulated trainings with a smaller error share kept their loss.
+SHARE_LIMIT = 0.35
+LOST_LIMIT = 0.04  # of a tensor's weights; the error share hides so small a part
+HEADROOM = 4  # the next level of `auto` has at least this many times the error share
+
+
+@dataclass
+class Findings:
+    """The entry of summary.json on the audits of a job."""
+
+    steps: int = 0  # those that were audited
+    error_shares: dict[str, float] = field(default_factory=dict)  # the largest, by tensor
+    flagged: dict[str, str] = field(default_factory=dict)  # with their compressors from then on
+    failure: str = ""
+
+    def add(self, name: str, share: float) -> None:
+        self.error_shares[name] = max(round(share, 4), self.error_shares.get(name, 0))
+
+    def merge(self, other: Findings) -> None:
+        for name, share in other.error_shares.items():
+            self.add(name, share)
+        self.flagged.update(other.flagged)
+        self.failure = self.failure or other.failure
+
+
+def _exceeds(share: Share) -> bool:
+    """Returns whether the error is too large. Few audits overestimate it, so they need a margin."""
+    loses_weights = share.audits >= PERIOD and share.lost > LOST_LIMIT
+    return loses_weights or share.mean > SHARE_LIMIT + (1 - SHARE_LIMIT) / share.audits
+
+
+class Levels:
+    """Applies `auto` and the audit to the compressors of one exchange."""
+
+    def __init__(
+        self,
+        setting: CompressionPlan,
+        choice: Choice,
+        audit: Audit,
+        findings: Findings,
+        say: Callable[[str], None],
+        feeds_optimizer: bool = True,
+    ) -> None:
+        """`say` prints a line once for all ranks. The error share matters only to an optimizer
+        that takes the results as gradients, so the deltas of a rule get only the first check."""
+        self.setting, self.choice, self.audit = setting, choice, audit
+        self.findings, self.say, self.feeds_optimizer = findings, say, feeds_optimizer
+        self.limits: dict[str, str] = {}  # the coarsest level that `auto` may use, by tensor
+        self.is_off = self.is_captured = self.has_warned = False
+
+    @property
+    def plan(self) -> CompressionPlan:
+        """Returns the compressors that are in use now."""
+        if self.is_off:
+            return self.setting.exact
+        name, levels = self.choice.name, self.setting.levels
+        finer = [
+            (tensor.replace("=", "?"), level)
+            for tensor, level in self.limits.items()
+            if levels.index(level) < levels.index(name)
+        ]
+        return self.setting._replace(name=name, rules=[*self.setting.rules, *finer])
+
+    def turn_off(self, reason: str) -> None:
+        self.say(f"warning: {self.plan.label or 'compression'} is turned off, because {reason}")
+        self.is_off = self.choice.is_final = True
+        self.choice.name = "none"
+
+    def end_step(self, counts: bool = True) -> bool:
+        """Collective. Returns whether `plan` has changed. Only a pass that `counts` is a step for
+        `auto`. Nothing changes after the capture of a CUDA graph, which uses the buffers."""
+        if is_capturing() and not self.is_captured:
+            self.is_captured = self.choice.is_final = True
+            self.say(f"the CUDA graph keeps compress.name={self.choice.name}, and is not audited")
+        if self.is_captured:
+            self.audit.restart(self.setting.exact, {})
+            return False
+        before, started = self.plan, self.audit.started
+        # A tensor must not reach a coarser level before the audit has seen it at this one.
+        shares = self.audit.end_step(waits=counts and self.choice.end_step())
+        self.findings.steps += self.audit.started - started
+        if self.audit.failure and not self.is_off:
+            self.findings.failure = self.audit.failure
+            self.turn_off(f"{self.audit.failure}; training continues uncompressed")
+        elif shares and self.feeds_optimizer:
+            self._limit(shares)
+        return self.plan != before
+
+    def _limit(self, shares: Mapping[str, Share]) -> None:
+        """Moves the tensors with too much error to a finer level, or else warns about them."""
+        levels, findings = self.setting.levels, self.findings
+        moved, named = {}, {}
+        for name, share in shares.items():
+            compressor = self.audit.compressors[name]
+            is_bad = compressor not in FAR_OFF and _exceeds(share)
+            if is_bad or share.audits >= PERIOD:
+                findings.add(name, share.mean)
+            if compressor not in levels or self.setting.ruled(name):
+                if is_bad and share.audits >= PERIOD:
+                    findings.flagged[name], named[name] = compressor, share
+            elif is_bad:
+                self.limits[name] = findings.flagged[name] = levels[levels.index(compressor) - 1]
+                moved[name] = share
+            elif compressor != levels[-1] and share.mean > SHARE_LIMIT / HEADROOM:
+                self.limits[name] = findings.flagged[name] = compressor
+        if moved:
+            self.say(f"compress.name=auto takes a finer level for {_harm(moved)}")
+        if named and not self.has_warned:
+            self.has_warned = True
+            self._warn(named)
+
+    def _warn(self, shares: Mapping[str, Share]) -> None:
+        patterns = {
+            re.sub(r"\d+", "*", each) if len(shares) > 4 else each: "none" for each in shares
+        }
+        rules = [f"{each}={name}" for each, name in (*patterns.items(), *self.setting.rules)]
+        self.say(
+            f"warning: {self.setting.label} loses small gradients of {_harm(shares)}. To cure "
+            f"that, use --set 'compress.rules={json.dumps(rules)}', or compress.name=auto"
+        )
+
+
+def _harm(shares: Mapping[str, Share]) -> str:
+    mean, lost, _ = map(max, zip(*shares.values()))
+    return (
+        f"{listing(shares)}: compression error is up to {100 * mean:.0f} % of Adam's second "
+        f"moment, and drowns the gradients of up to {100 * lost:.0f} % of the weights"
+    )
+
+
+def make_replicas_equal(
+    group: Group, parameters: Mapping[str, torch.Tensor], gradients: Mapping[str, torch.Tensor]
+) -> None:
+    """Collective. Gives all ranks the first one's parameters, gradients and optimizer state."""
+    found = {**parameters, **{f"{name} gradient": each for name, each in gradients.items()}}
+    # This happens at most once per model, so it is not worth following the optimizers all along.
+    for optimizer in gc.get_objects():
+        for name, each in (
+            parameters.items() if issubclass(type(optimizer), torch.optim.Optimizer) else ()
+        ):
+            state = vars(optimizer).get("state", {}).get(each, {})
+            found.update({f"{name} {key}": value for key, value in state.items()})
+    tensors = {name: each.data for name, each in found.items() if isinstance(each, torch.Tensor)}
+    local = {name: getattr(each, "to_local", each.detach)() for name, each in tensors.items()}
+    # Under ZeRO, only one rank has the state of a parameter.
+    common = set(local).intersection(*group.allgather_object(list(local)))
+    for name in sorted(common):
+        own = local[name].to("cpu", copy=True) if group.place.rank == 0 else None
+        local[name].copy_(cast(torch.Tensor, group.broadcast_object(own)))

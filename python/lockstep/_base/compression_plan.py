@@ -1,0 +1,79 @@
+"""The compress.* settings of a script or an own loop, with their defaults.
+launch/script/loop_settings.cpp resolves them."""
+
+from __future__ import annotations
+
+import fnmatch
+import math
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# The single steps of these are meant to be far off. An own compressor may be one of that kind.
+FAR_OFF = ("topk", "shared_topk", "random_k", "ef_sign", "sign_vote", "own")
+# The largest squared error of a working exchange, relative to the mean square of a tensor. That of
+# int4 with error feedback is about 0.1.
+ERROR_BOUNDS = {"none": 0.02, "bf16": 0.02, "fp16": 0.02, "int8": 0.02, "int4": 0.3}
+
+
+class CompressionPlan(NamedTuple):
+    name: str  # compress.name
+    on_device: Mapping[str, Mapping[str, Any]]  # the settings of those that need no library
+    rules: Sequence[tuple[str, str]] = ()  # patterns of parameter names, and their compressors
+    min_elements: int = 0
+    exact_steps: int = 0  # the steps before compression begins
+    overlap: bool = True
+    levels: Sequence[str] = ()  # the compressors that `name` can stand for, if it is `auto`
+    unread: Sequence[str] = ()  # the given settings that this plan does not reflect
+    pattern_notes: Sequence[str] = ()  # about compressors that do not follow allreduce.name
+    rounds_per_hop: bool = False  # allreduce.name has selected an algorithm such as the ring
+
+    @property
+    def label(self) -> str:
+        """Returns the name of the compressor for messages, or "" without compression."""
+        if self.name == "own":
+            return str(self.on_device["own"]["class"])
+        if self.name != "none":
+            return self.name
+        return "compress.rules" if self.rules else ""
+
+    @property
+    def exact(self) -> CompressionPlan:
+        return self._replace(name="none", rules=())
+
+    def ruled(self, name: str) -> str | None:
+        """Returns the compressor of the first rule that matches. The only wildcards are * and ?."""
+        rules = ((pattern.replace("[", "[[]"), each) for pattern, each in self.rules)
+        return next((each for pattern, each in rules if fnmatch.fnmatchcase(name, pattern)), None)
+
+    def compressor_of(self, name: str, gradient: Tensor) -> str:
+        """Returns the compressor of a gradient, as comm/compress/rules.cpp chooses it."""
+        size = gradient.numel() * (2 if gradient.is_complex() else 1)
+        if gradient.ndim < 2 or size < max(self.min_elements, 1):
+            return "none"
+        chosen = self.ruled(name) or self.name
+        if chosen != "powersgd":
+            return chosen
+        settings, sides = self.on_device[chosen], len(gradient) + size // len(gradient)
+        return chosen if size >= settings["min_ratio"] * settings["rank"] * sides else "none"
+
+    def tolerance(self, compressor: str) -> tuple[float, float]:
+        """Returns the largest relative squared error of a compressor's results, and for one
+        without such a bound their smallest cosine with the true mean."""
+        settings = self.on_device.get(compressor, {})
+        if compressor == "int4" and (self.rounds_per_hop or not settings.get("rotate")):
+            return 1, -1
+        # With error feedback, a step can bring mostly earlier gradients.
+        is_prompt = compressor == "own" and not settings["feedback"]
+        return ERROR_BOUNDS.get(compressor, math.inf), 0.2 if is_prompt else -0.9
+
+    def settings_after(self, given: CompressionPlan) -> dict[str, object]:
+        """Returns the settings that turn the given plan into this one, for the library."""
+        settings: dict[str, object] = (
+            {} if self.name == given.name else {"compress.name": self.name}
+        )
+        if list(self.rules) != list(given.rules):
+            settings["compress.rules"] = [f"{pattern}={name}" for pattern, name in self.rules]
+        return settings

@@ -1,0 +1,42 @@
+"""`auto` and the audit for the exchanges of a DistributedOptimizer."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+
+import torch
+
+from .._base import job
+from .._base.audit.audit import Audit
+from .._base.audit.levels import Findings, Levels
+from .._base.audit.sampling import sum_with
+from .._base.auto_compression import Choice
+from .._base.compression_plan import CompressionPlan
+from .._base.group import Group
+
+
+class LoopLevels(Levels):
+    """The levels of an exchange of the library, which counts the exact steps itself."""
+
+    def __init__(self, setting: CompressionPlan, group: Group, period: int = 0) -> None:
+        """With a `period`, the exchange has the deltas of a rule."""
+
+        def say(text: str) -> None:
+            if group.place.rank == 0:
+                print(f"lockstep: {text}", file=sys.stderr, flush=True)
+
+        choice = Choice(setting.name, group, -(-setting.exact_steps // max(period, 1)), say)
+        audit = Audit(sum_with(group), group.place.size)
+        super().__init__(setting, choice, audit, job.audit_findings or Findings(), say, not period)
+
+    def start(
+        self, settings: Mapping[str, object], tensors: Mapping[str, torch.Tensor]
+    ) -> dict[str, object]:
+        """Restarts the audit, and returns the settings for a new exchange of these tensors."""
+        plan = self.plan
+        self.audit.restart(plan if self.audit.ranks > 1 else plan.exact, tensors)
+        chosen = {**settings, **plan.settings_after(self.setting)}
+        if self.setting.name == "auto" and (plan.name != "none" or self.setting.exact_steps):
+            chosen["compress.exact_steps"] = self.choice.exact_steps
+        return chosen

@@ -1,0 +1,286 @@
+"""The owner of an exchange, for the gradients of DDP and FSDP2 and the deltas of a rule.
+
+A backend cannot compress, because it sees neither shapes nor which tensors are gradients. GPU
+gradients use device_exchange.py if it has their compressors, and all others library_exchange.py.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import weakref
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from ..._base.audit.audit import Audit
+from ..._base.audit.levels import Levels, make_replicas_equal
+from ..._base.audit.sampling import sum_with
+from ..._base.auto_compression import Choice
+from ..._base.exchange import Exchange
+from ..._base.settings import for_library
+from ..distributed.context import Context
+from ..distributed.ddp import CPU_BUCKET_MIB
+from . import device_exchange
+from .codecs import Tensors
+from .device_exchange import DeviceExchange
+from .library_exchange import LibraryExchange, exclusively
+from .own_codec import OwnCodec
+from .ranks import Ranks
+
+SHARD_BUCKET_VALUES = 1 << 24  # bounds the temporary tensors of HSDP on a GPU
+# Uncompressed steps and a slow first step must not time out before the script's own collectives
+# would.
+PATIENT = {"run.deadline_s": 1800}
+MEASURED_STEPS = 3
+NO_SAVING = 0.9  # a compressor that sends this share of the bytes gets a warning
+COMPRESSIBLE = (torch.float32, torch.bfloat16, torch.float16)
+
+
+class Average:
+    """Creates, replaces, saves, restores and releases the exchange of one model.
+
+    Each step calls send() if `plan` has a compressor, and then end_step(). An exchange has only the
+    residuals that it has computed itself, except for those of an own compressor.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        process_group: Any,
+        owner: object,
+        period: int = 0,
+        scatters: bool = False,
+    ) -> None:
+        """Collective over the group. Once `owner` is gone, the next model of the group releases
+        this one. With a `period`, it averages the deltas of a rule. If it `scatters`, the owner
+        sends the gradients itself, and each rank receives a shard."""
+        self.context, self.owner, self.scatters = context, weakref.ref(owner), scatters
+        self.members = members = dist.get_process_group_ranks(process_group)
+        nodes, setting = context.nodes(), context.options.compression
+        self.ranks = ranks = Ranks(process_group, [nodes[each] for each in members])
+        settings = {**PATIENT, **for_library(context.options.settings)}
+        self.group = context.groups.connect(members, settings, name="compression")
+        self.key = context.stored.key_of(members, len(set(nodes)))
+        name = context.stored.choices.get(self.key, setting.name)
+        exact_steps = math.ceil(setting.exact_steps / max(period, 1))
+        self.choice = Choice(name, self.group, exact_steps, context.note_once)
+        self.audit = Audit(self._sum, ranks.size, ranks.rank if scatters else None)
+        self.levels = Levels(
+            setting, self.choice, self.audit, context.findings, self._say, not period
+        )
+        self.levels.limits = dict(context.stored.choices.get(f"limits of {self.key}", {}))
+        if name != setting.name:
+            context.note_once(
+                f"compress.name=auto keeps {name}, which an earlier launch has selected"
+            )
+        # The stored state is valid only for the weights that the first optimizer step finds.
+        self.awaits_state = context.stored.has_state and context.stored.optimizer is None
+        self.is_restored = not context.stored.has_state
+        self.exchange: LibraryExchange | DeviceExchange | None = None
+        self.steps = 0  # of the current exchange
+        self.sizes: dict[str, int] = {}  # the bytes of its tensors
+        self.exact_bytes = 0  # the size of the reduce-scatters that would have done its work
+        self.is_new = True
+        self.reported = 0.0  # the share of the bytes in the log
+        self._check_shared_memory()
+        self._update()
+        self.begin({})
+        context.averages.append(self)
+
+    def _say(self, text: str) -> None:
+        if self.ranks.rank == 0:
+            self.context.directory.print(text)
+
+    def _sum(self, sample: torch.Tensor) -> Any:
+        """Starts the all-reduce of an audit."""
+        if sample.device.type not in dist.get_backend_config(self.ranks.group):  # it is offloaded
+            return sum_with(self.group)(sample)
+        return dist.all_reduce(sample, group=self.ranks.group, async_op=True)
+
+    def _check_shared_memory(self) -> None:
+        """Collective. Keeps the exchange exact if an all-to-all could crash NCCL."""
+        setting = self.levels.setting
+        names = {*setting.levels, setting.name, *(name for _, name in setting.rules)}
+        if names & {"int8", "int4"} and "nccl" in dist.get_backend_config(self.ranks.group):
+            lack = self.ranks.lack_of_shared_memory() if torch.cuda.is_initialized() else ""
+            if reason := max(self.group.allgather_object(lack)):
+                self.levels.turn_off(reason)
+
+    @property
+    def is_settled(self) -> bool:
+        """Returns whether `plan` is the one that the settings lead to."""
+        return self.choice.is_final and self.plan == self.levels.plan
+
+    def _update(self) -> None:
+        """Sets `plan`, which has the compressors in use."""
+        is_exact = self.choice.exact_steps or self.awaits_state
+        self.plan = self.levels.setting.exact if is_exact else self.levels.plan
+
+    def begin(self, tensors: Tensors) -> None:
+        """Restarts the audit and the count of bytes, for these tensors with the current plan."""
+        self.audit.restart(self.plan, tensors)
+        self.steps = self.exact_bytes = 0
+        self.ranks.sent = self.ranks.sent_off_node = 0
+
+    def create(self, buckets: Sequence[Tensors]) -> None:
+        """Collective. Creates or replaces the exchange. The gradients are in the order in which
+        they complete."""
+        self._free()
+        options = self.context.options
+        gradients = {key: each for bucket in buckets for key, each in bucket.items()}
+        first = next(iter(gradients.values()))
+        self.begin(gradients)
+        self.sizes = {name: each.nbytes for name, each in gradients.items()}
+        if device_exchange.is_supported(self.plan, first.device, self.ranks.group):
+            self.exchange = DeviceExchange(self.plan, self.ranks, buckets)
+            self.context.has_device_exchange = True
+            self._restore()
+        else:
+            settings = self.plan.settings_after(options.compression)
+            if options.compression.exact_steps:
+                settings["compress.exact_steps"] = 0
+            if not (first.is_cuda or "exchange.bucket_mib" in options.settings):
+                settings["exchange.bucket_mib"] = CPU_BUCKET_MIB
+            with exclusively(first.device):
+                exchange = Exchange(self, gradients, settings, self.group)
+            self.exchange = LibraryExchange(exchange, self.ranks.size)
+        self._warn_about_route(self.exchange)
+
+    def _free(self) -> None:
+        if self.exchange is not None:
+            self.exchange.free()
+        self.exchange = None
+
+    def _own_codecs(self) -> list[OwnCodec]:
+        parts = self.exchange.parts if isinstance(self.exchange, DeviceExchange) else ()
+        return [each for each in parts if isinstance(each, OwnCodec)]
+
+    def state_dicts(self) -> list[dict[str, Any]]:
+        return [each.state_dict() for each in self._own_codecs()]
+
+    def _restore(self) -> None:
+        """Collective. Gives the first own codecs their stored state, if all ranks have it."""
+        if self.is_restored or not (codecs := self._own_codecs()):
+            return
+        self.is_restored, stored = True, self.context.stored
+        states = list(filter(None, (stored.take(each.key()) for each in codecs)))
+        if not all(self.group.allgather_object(len(states) == len(codecs))):
+            return self._say(
+                "the compressor begins anew, without its state, because the weights or the ranks "
+                "are not those of the last stop"
+            )
+        for codec, state in zip(codecs, states):
+            codec.load_state_dict(state)
+        stored.is_restored = True
+        self._say("the compressor continues with its state of the last stop")
+
+    def _warn_about_route(self, exchange: LibraryExchange | DeviceExchange) -> None:
+        """Warns if the data takes another way than the settings suggest."""
+        context, label = self.context, self.plan.label
+        if isinstance(exchange, LibraryExchange):
+            if detour := exchange.exchange.host_detour():
+                context.warn_once(
+                    f"{label or 'the exchange'} {detour}. With an NCCL process group, bf16, fp16, "
+                    "powersgd, and int8 and int4 without stochastic rounding, stay on the GPU"
+                )
+            for text in self.plan.pattern_notes:
+                context.warn_once(text)
+            return
+        for text in exchange.notes:
+            context.note_once(text)
+        if "allreduce.name" in context.options.settings and exchange.has_two_shot():
+            context.warn_once(
+                f"{label} does not follow allreduce.name on the script's NCCL group, where it "
+                "takes the two-shot exchange; powersgd, and bf16 and fp16 without error feedback, "
+                "follow ring and tree"
+            )
+
+    def send(self, gradients: Tensors, complete: bool) -> None:
+        """Collective. Starts the buckets whose gradients are all there. If `complete`, it writes
+        the averages into them."""
+        assert self.exchange is not None
+        self.audit.before(gradients)
+        with self.context.groups.own_traffic():
+            self.exchange.send(gradients, complete)
+        if complete:
+            self.audit.after(gradients, 1 / self.ranks.size)
+            self.exact_bytes += 2 * sum(self.sizes.values())
+
+    def end_step(self, parameters: Tensors, gradients: Tensors, counts: bool = True) -> bool:
+        """Collective. Returns whether `plan` has changed, in which case there is no exchange. If
+        the audit fails, it makes the given replicas equal. See Levels.end_step() for `counts`."""
+        stored, before = self.context.stored, self.plan
+        if self.is_new:
+            self.is_new = False
+            self._release_abandoned()
+        self.steps += 1
+        if self.levels.end_step(counts) and self.audit.failure and parameters:
+            make_replicas_equal(self.group, parameters, gradients)
+        if self.awaits_state:  # under join(), a rank may make no step
+            self.awaits_state = not any(self.group.allgather_object(stored.optimizer is not None))
+        if self.choice.is_final and self.levels.setting.name == "auto":
+            self.context.note_noise(self.choice.name)
+            stored.keep_choice(self.key, self.choice.name, self.levels.limits)
+        if not self.levels.is_captured:
+            self._update()
+        if self.plan != before:
+            self._free()
+            self.begin({})
+        elif self.choice.is_final and self.steps >= MEASURED_STEPS and not self.reported:
+            self.report()
+        return self.plan != before
+
+    def _release_abandoned(self) -> None:
+        """Collective. Releases the earlier models of this group that all its ranks have dropped.
+        The garbage collector cannot do it, because closing a connection is collective."""
+        averages = self.context.averages
+        earlier = [each for each in averages if each.members == self.members and each is not self]
+        dropped = {each.key for each in earlier if each.owner() is None}
+        dropped = (
+            dropped.intersection(*self.group.allgather_object(dropped)) if earlier else dropped
+        )
+        for each in earlier:
+            if each.key in dropped:
+                each._free()
+                self.context.groups.disconnect(each.group)
+                averages.remove(each)
+
+    def share(self) -> float:
+        """Returns the share of the uncompressed bytes that the current exchange has sent, or 0."""
+        exchange, (exact, _) = self.exchange, self.ranks.scatter_bytes(self.exact_bytes)
+        sent = exchange.bytes_sent() if isinstance(exchange, LibraryExchange) else self.ranks.sent
+        return sent / exact if exact else 0
+
+    def report(self) -> None:
+        """Prints the share of the bytes, unless an earlier line still holds."""
+        share, ranks = self.share(), self.ranks
+        if not (share and self.plan.label) or math.isclose(share, self.reported, rel_tol=0.1):
+            return
+        self.reported = share
+        text = f"{self.plan.label} sends {100 * share:.3g} % of the bytes of "
+        text += "FSDP's reduce-scatter" if self.scatters else "an uncompressed all-reduce"
+        if ranks.sent_off_node:
+            share = ranks.sent_off_node / ranks.scatter_bytes(self.exact_bytes)[1]
+            text += f", and {100 * share:.3g} % of the fewest that it sends out of a node"
+        if self.scatters:
+            text += "; the all-gathers of the weights stay exact"
+        if share >= NO_SAVING and not self.levels.limits:
+            text = (
+                f"warning: {text}, so it saves nothing; 1-D tensors and those below "
+                "compress.min_elements are never compressed, and a low-rank compressor needs "
+                "matrices that are much larger than its rank"
+            )
+        self.context.directory.note(text)
+
+
+def in_buckets(shards: Tensors) -> list[dict[str, torch.Tensor]]:
+    """Returns the shards in groups of about SHARD_BUCKET_VALUES values."""
+    buckets: dict[int, dict[str, torch.Tensor]] = {}
+    for (name, shard), end in zip(
+        shards.items(), itertools.accumulate(map(torch.numel, shards.values()))
+    ):
+        buckets.setdefault(end // SHARD_BUCKET_VALUES, {})[name] = shard
+    return list(buckets.values())

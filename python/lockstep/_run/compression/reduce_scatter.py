@@ -1,0 +1,126 @@
+"""Compresses the reduce-scatter of FSDP2, tensor by tensor.
+
+FSDP passes a layer's gradients as one flat tensor with a row for each rank. A row has that rank's
+shard of each gradient in turn, so a gradient is a range of columns.
+"""
+
+from __future__ import annotations
+
+import collections
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+
+from ..._base import torch_private
+from ..._base import torch_private_fsdp as private
+from ..distributed.context import Context
+from . import kernels
+from .average import Average
+from .codecs import share_size
+from .encoding import BLOCK, Operations, Padded
+from .ranks import Ranks
+
+
+def reduce_scatter(
+    operations: Operations, ranks: Ranks, inputs: list[Tensor], outputs: list[Tensor], factor: float
+) -> None:
+    """Collective. Writes `factor` times the sum of this rank's row of each input to its output."""
+    sizes = [len(each) + -len(each) % BLOCK for each in outputs]
+    size = share_size(sum(sizes))
+    sizes[-1] += size - sum(sizes)
+    zeros, columns = inputs[0].new_zeros(ranks.size, size - sum(map(len, outputs))), []
+    for each, padded in zip(inputs, sizes):
+        columns += each, zeros[:, : padded - each.shape[1]]
+    # The stages deliver the rows by local rank, and then by node.
+    by_node = [each.unflatten(0, (-1, ranks.per_node)).transpose(0, 1) for each in columns]
+    payload = operations.encode(Padded([torch.cat(by_node, 2)], [ranks.size * size]), None)
+    *earlier, last = ranks.stages()
+    for peers in earlier:
+        payload = operations.encode_sum(ranks.all_to_all(payload, peers), len(peers), 1, None)
+    total = payload.new_empty(size, dtype=torch.float32)
+    operations.decode(ranks.all_to_all(payload, last), len(last), Padded([total], [size]))
+    Padded(outputs, sizes).assign(total.mul_(factor))
+
+
+class ReduceScatter:
+    """Takes the place of FSDP's reduce-scatter in one process group.
+
+    It has no error feedback, because the residuals would be as large as the unsharded model.
+    """
+
+    def __init__(self, context: Context, group: Any) -> None:
+        self.context = context
+        self.average = Average(context, group, self, scatters=True)
+        self.records: list[Any] = []  # FSDP's records of the parameters in the next call
+        self.pending = False
+        self.step = -1  # of the last pass; only the first pass of a step counts for `auto`
+
+    @staticmethod
+    def before_reduce(records: list[Any], *arguments: object, **_: object) -> None:
+        """Notes the parameters of a call of FSDP's foreach_reduce(), which omits unused ones."""
+        for each in arguments:
+            if isinstance(each, ReduceScatter):
+                each.records = records
+
+    @staticmethod
+    def allocate(size: Sequence[int], *, dtype: torch.dtype, device: torch.device) -> Tensor:
+        return torch.empty(size, dtype=dtype, device=device)
+
+    def __call__(
+        self,
+        output_tensor: Tensor,
+        input_tensor: Tensor,
+        group: Any,
+        op: Any,
+        async_op: bool = False,
+    ) -> None:
+        average, records = self.average, self.records
+        self.pending, self.records = True, []
+        average.exact_bytes += input_tensor.nbytes
+        with average.choice.waiting(input_tensor.device), self.context.groups.own_traffic():
+            if average.plan.label and records:
+                with torch_private.without_autocast():
+                    self._reduce(records, output_tensor, input_tensor, op)
+            else:
+                average.ranks.reduce_scatter(output_tensor, input_tensor, op)
+
+    def _reduce(self, records: list[Any], output: Tensor, whole: Tensor, op: Any) -> None:
+        """Collective. Sends each gradient with its own compressor."""
+        plan, ranks, audit = self.average.plan, self.average.ranks, self.average.audit
+        names = list(map(private.fsdp_parameter_name, records))
+        sizes, shard_sizes = zip(*map(private.fsdp_sizes, records))
+        inputs = dict(zip(names, whole.view(ranks.size, -1).split(shard_sizes, 1)))
+        outputs = dict(zip(names, output.split(shard_sizes)))
+        groups = collections.defaultdict(list)
+        for name, record, size in zip(names, records, sizes):
+            if name not in audit.compressors:
+                audit.compressors[name] = plan.compressor_of(name, private.fsdp_parameter(record))
+            if size:
+                groups[audit.compressors[name]].append(name)
+            else:
+                del inputs[name], outputs[name]
+        factor = 1 / ranks.size if op == dist.ReduceOp.AVG else 1.0
+        if op not in (dist.ReduceOp.AVG, dist.ReduceOp.SUM):  # after set_gradient_divide_factor()
+            _, factor = op.__getstate__()  # older releases have no `op.factor`
+        audit.before(inputs, dict(zip(names, sizes)))
+        for compressor, members in groups.items():
+            sent, results = ([tensors[name] for name in members] for tensors in (inputs, outputs))
+            if compressor == "none":
+                shards = output.new_empty(sum(map(len, results)))
+                ranks.reduce_scatter(shards, torch.cat(sent, 1).view(-1), dist.ReduceOp.SUM)
+                Padded(results, list(map(len, results))).assign(shards.mul_(factor))
+                continue
+            rotates = bool(plan.on_device[compressor].get("rotate"))
+            operations, notes = kernels.fastest(compressor, rotates, whole.device)
+            for text in notes:
+                self.context.note_once(text)
+            reduce_scatter(operations, ranks, sent, results, factor)
+        audit.after(outputs, factor)
+
+    def after_backward(self) -> None:
+        if self.pending:
+            self.pending, before, self.step = False, self.step, self.context.directory.step
+            self.average.end_step({}, {}, counts=before != self.step)
