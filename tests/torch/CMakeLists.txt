@@ -14,7 +14,7 @@ endfunction()
 
 file(GLOB files CONFIGURE_DEPENDS test_*.py)
 if(LOCKSTEP_CUDA)
-  # The scripts of test_run_*.py train on CPUs. Scripts for GPUs are in test_run.py and in gpu/.
+  # The scripts of test_run_*.py train on CPUs. Those for real GPUs are in test_run.py and test_compression_on_gpus.py.
   set(device_files ${files})
   list(FILTER device_files EXCLUDE REGEX "/test_run_[^/]*$")
   foreach(file IN LISTS device_files)
@@ -56,6 +56,7 @@ lockstep_torch_group(run.restarts "run_(finder.*|frozen|job|privacy|record|resta
 lockstep_torch_group(run.starts "run_(bundle|caches|interpreter|sites|stage|staging|starts)")
 lockstep_torch_group(run.diagnosis "run_(diagnosis|lines|mistakes|patches|progress|warnings|watch)")
 lockstep_torch_group(run.traffic "run_(auto|compression|sharding)|own_compressor")
+lockstep_torch_group(run.audit "run_audit")
 lockstep_torch_group(run.rules "run_rules.*")
 lockstep_torch_group(run.studies "run_(choice|scale)")
 lockstep_torch_group(run "run.*")

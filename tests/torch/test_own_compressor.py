@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 import torch
+from conftest import PROGRAM, launch
 from harness import BATCH, STEPS, Plain, adamw, assert_weights, hashes
 from nets.compressors import Threshold
 from scripted import DDP_SCRIPT
@@ -205,6 +206,70 @@ def test_script_keeps_the_state_across_a_stop_and_its_own_random_numbers(scripts
     (scripts.path / "saved").unlink()
     said = scripts.run(*arguments, ranks=2, status=75)
     assert "begins anew" in said and "call 0" in said
+
+
+COUNTS = """
+class Counts:
+    calls = 0
+    def compress(self, tensor):
+        print("call", self.calls, flush=True)
+        self.calls += 1
+        return tensor.half(), None
+    def decompress(self, payload, _):
+        return payload.float()
+"""
+STOPS = """
+if os.path.exists("saved"):
+    net.load_state_dict(torch.load("saved"))
+for _ in range(3):
+    for _ in range(3):
+        model(torch.randn(16, 64)).square().mean().backward()
+    optimizer.step()
+dist.barrier()
+if rank == 0:
+    torch.save(net.state_dict(), "saved")
+sys.exit(75)
+"""
+
+
+def test_state_comes_back_with_accumulation_and_in_a_new_run_directory(scripts):
+    (scripts.path / "counts.py").write_text(COUNTS)
+    scripts.write(DDP_SCRIPT, STOPS)
+    command = [PROGRAM, "run", "--python", scripts.python, *sets("compress.name=counts.py:Counts")]
+
+    def run(ranks):
+        return launch([*command, "train.py"], scripts.path, ranks=ranks, status=75)
+
+    assert "call 6" in run(2)
+    said = run(2)
+    assert "continues with its state" in said and "call 7" in said and "call 6" not in said
+    (scripts.path / "runs/train-2/.compressor-state-1").write_text("damaged")
+    said = run(2)
+    assert "begins anew" in said and "continues with" not in said and said.count("call 0") == 4
+
+
+def test_class_gets_the_axes_of_channels_last(scripts):
+    (scripts.path / "centre.py").write_text("""
+class Centre:
+    def compress(self, tensor):
+        return tensor[:, :, 1, 1], tensor.shape
+    def decompress(self, payload, shape):
+        result = payload.new_zeros(shape)
+        result[:, :, 1, 1] = payload
+        return result
+""")
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        layer = torch.nn.Conv2d(16, 16, 3).to(memory_format=torch.channels_last)
+        model = DDP(layer)
+        for _ in range(3):
+            layer.zero_grad()
+            model(torch.randn(4, 16, 8, 8)).square().mean().backward()
+        assert layer.weight.grad[:, :, 1, 1].count_nonzero() == layer.weight.grad.count_nonzero() == 256
+        """,
+    )
+    scripts.run(*sets("compress.name=centre.py:Centre"), ranks=2)
 
 
 def test_deltas_of_a_rule_are_compressed_and_nan_is_not_hidden(scripts):

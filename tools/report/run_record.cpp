@@ -88,7 +88,11 @@ void add_target(const RunSummary::Target& target, RunRecord& run) {
   run.results["seconds to " + target.until] = seconds;
 }
 
-void add_audit(const RunSummary::Audit& audit, RunRecord& run) {
+void add_compression(const RunSummary& summary, RunRecord& run) {
+  if (summary.compressed_share)
+    add_fact("bytes sent, % of uncompressed", fmt::format("{:.3g}", 100 * *summary.compressed_share), run);
+  if (!summary.audit) return;
+  const RunSummary::Audit& audit = *summary.audit;
   add_fact(
       "audit of compression",
       audit.failure.empty() ? fmt::format("passed in {} steps", audit.steps) : "failed: " + audit.failure,
@@ -128,9 +132,7 @@ void add_results(const RunSummary& summary, RunRecord& run) {
            std::isfinite(bytes) ? fmt::format("{:.3g}{}", bytes / 1e6, mark) : "", run);
   if (!summary.facts.compression_pattern.empty())
     add_fact("compressed data sent by", summary.facts.compression_pattern, run);
-  if (summary.compressed_share)
-    add_fact("bytes sent, % of uncompressed", fmt::format("{:.3g}", 100 * *summary.compressed_share), run);
-  if (summary.audit) add_audit(*summary.audit, run);
+  add_compression(summary, run);
   if (!summary.facts.simulated_link.empty()) add_fact("simulated link", summary.facts.simulated_link, run);
   add_fact("seconds", text(summary.seconds), run);
   if (summary.target) add_target(*summary.target, run);
@@ -171,6 +173,7 @@ void add_script_results(const ScriptRecord& script, const RunSummary& summary, R
   add_known("device", script.device);
   add_known("backend", script.backend);
   add_known("simulated link", summary.facts.simulated_link);
+  add_compression(summary, run);
   add_known("optimizer steps", text(run.last_step));
   if (!run.steps.empty()) run.training_loss = run.steps.back().loss;
   add_known("final training loss", text(run.training_loss));

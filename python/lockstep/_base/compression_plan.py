@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 # The single steps of these are meant to be far off. An own compressor may be one of that kind.
 FAR_OFF = ("topk", "shared_topk", "random_k", "ef_sign", "sign_vote", "own")
 # The largest squared error of a working exchange, relative to the mean square of a tensor. That of
-# int4 with error feedback is about 0.1.
-ERROR_BOUNDS = {"none": 0.02, "bf16": 0.02, "fp16": 0.02, "int8": 0.02, "int4": 0.3}
+# int4 is about 0.04, and error feedback triples it.
+ERROR_BOUNDS = {"none": 0.02, "bf16": 0.02, "fp16": 0.02, "int8": 0.02, "int4": 0.1}
 
 
 class CompressionPlan(NamedTuple):
@@ -59,15 +59,16 @@ class CompressionPlan(NamedTuple):
         settings, sides = self.on_device[chosen], len(gradient) + size // len(gradient)
         return chosen if size >= settings["min_ratio"] * settings["rank"] * sides else "none"
 
-    def tolerance(self, compressor: str) -> tuple[float, float]:
+    def tolerance(self, compressor: str, keeps_residuals: bool) -> tuple[float, float]:
         """Returns the largest relative squared error of a compressor's results, and for one
         without such a bound their smallest cosine with the true mean."""
         settings = self.on_device.get(compressor, {})
         if compressor == "int4" and (self.rounds_per_hop or not settings.get("rotate")):
             return 1, -1
         # With error feedback, a step can bring mostly earlier gradients.
-        is_prompt = compressor == "own" and not settings["feedback"]
-        return ERROR_BOUNDS.get(compressor, math.inf), 0.2 if is_prompt else -0.9
+        has_feedback = keeps_residuals and settings.get("feedback", compressor != "none")
+        bound = ERROR_BOUNDS.get(compressor, math.inf) * (3 if has_feedback else 1)
+        return bound, 0.2 if compressor == "own" and not has_feedback else -0.9
 
     def settings_after(self, given: CompressionPlan) -> dict[str, object]:
         """Returns the settings that turn the given plan into this one, for the library."""

@@ -4,6 +4,8 @@ import re
 
 import pytest
 import torch
+from harness import overrides
+from scripted import SCRIPTS
 
 # In deferred order, a missing wait between streams reads old data.
 START = """
@@ -128,6 +130,129 @@ def test_hsdp_within_nodes_compresses_between_them_without_waits(scripts):
     torch.testing.assert_close(results[0][0], results[2][0], rtol=0, atol=0)
     assert "each of 2 nodes" in scripts.log and not scripts.warnings()
     assert [counted["host_waits"] for _, counted in results] == [0] * 4
+
+
+TWO_NODES = ["debug.link=10Gbit,5us", "debug.ranks_per_node=2"]
+
+
+@pytest.mark.parametrize("name", ["int4", "mine.py:Half"])
+def test_two_nodes_give_the_weights_of_a_cpu_run_and_no_message_of_the_script(scripts, name):
+    (scripts.path / "mine.py").write_text(
+        "class Half:\n def compress(self, tensor): return tensor.half(), None\n"
+        " def decompress(self, payload, _): return payload.float()\n"
+    )
+    own = "from lockstep._run.compression import fsdp; assert not fsdp._context.groups.has_messages"
+    scripts.write(START, BUCKETS, TRAIN, own)
+    settings = [f"compress.name={name}", *TWO_NODES]
+    expected = [each[0] for each in train(scripts, settings, "cpu", 4)]
+    results = [each[0] for each in train(scripts, settings, "cuda", 4)]
+    torch.testing.assert_close(results, [results[0]] * 4, rtol=0, atol=0)
+    torch.testing.assert_close(results, expected, rtol=0, atol=2e-3 if name == "int4" else 1e-4)
+    # Each of a node's two ranks sends its whole message of an own compressor out of the node.
+    share = float(
+        re.search(r"and ([\d.]+) % of the fewest that it sends out of a node", scripts.log)[1]
+    )
+    assert 13 < share < 17 if name == "int4" else share == pytest.approx(100, abs=2)
+
+
+def test_rule_on_two_nodes_saves_the_average_while_the_others_wait(scripts):
+    saves = """
+    optimizer = torch.optim.SGD(net.parameters(), 0.1)
+    for _ in range(22):
+        optimizer.zero_grad()
+        (model(torch.randn(8, 67).cuda()) - rank).square().mean().backward()
+        optimizer.step()
+    if rank == 0:
+        torch.save(net.state_dict(), "last.pt")
+    dist.all_reduce(torch.ones(1, device="cuda"))
+    torch.save(net[3].weight.data.cpu(), f"cuda.{rank}")
+    """
+    scripts.write(START, BUCKETS, saves)
+    settings = ["compress.name=int4", "sync.name=diloco", "sync.period=8", *TWO_NODES]
+    results = train(scripts, settings, "cuda", 4)
+    saved = torch.load(scripts.path / "last.pt", map_location="cpu")["3.weight"]
+    assert all(each.equal(saved) for each in results) and "out of a node" in scripts.log
+
+
+def test_audit_finds_a_broken_exchange_on_the_gpu(scripts):
+    log = scripts.run(
+        "--set=compress.name=int4", SCRIPTS / "broken_exchange.py", "cuda", "ddp", "fsdp", ranks=2
+    )
+    assert log.count("warning: int4 is turned off") == log.count("checked") - 2 == 11
+
+
+def test_drawn_models_on_two_nodes_get_the_gradients_of_one_process(scripts):
+    settings = overrides(["compress.name=int4", *TWO_NODES])
+    log = scripts.run(*settings, SCRIPTS / "drawn_exchange.py", "int4", "cuda", 3000, 6, ranks=4)
+    assert "6 draws are right" in log and "is turned off" not in log
+
+
+@pytest.mark.parametrize("model", [BUCKETS, FSDP.replace("(3,)", "(2,)")], ids=["ddp", "fsdp"])
+def test_audit_adds_no_wait_of_the_host(scripts, model):
+    counts = """
+    gpu.configure(order=gpu.CONCURRENT)
+    optimizer = torch.optim.SGD(net.parameters(), lr=0.1)
+    x, waits = torch.randn(16, 67).cuda(), 0
+    for step in range(44):
+        torch.cuda.synchronize()
+        before = gpu.counters()
+        (model(x) - x).square().mean().backward()
+        optimizer.step()
+        counted = gpu.counters(before)
+        waits += (counted["host_waits"] + counted["pacing_waits"]) * (step > 11)
+    torch.save(waits, f"cuda.{rank}")
+    """
+    scripts.write(START, model, counts)
+    plain = train(scripts, [], "cuda", 2)  # the drift check waits in steps 16 and 32
+    assert train(scripts, ["compress.name=int4"], "cuda", 2)[1] == plain[1] <= 4
+    assert scripts.read("summary.json")["audit"]["steps"] >= 12
+
+
+def test_auto_keeps_its_level_in_a_cuda_graph(scripts):
+    captures = """
+    gpu.configure(order=gpu.CONCURRENT)
+    from lockstep._base import auto_compression
+    auto_compression.ask_private = lambda *_: {"compressor": "int8", "why": ""}
+    x, stream = torch.randn(16, 67).cuda() + rank, torch.cuda.Stream()
+    stream.wait_stream(torch.cuda.current_stream())
+    with torch.cuda.stream(stream):
+        model = DDP(net)
+        for _ in range(11):
+            net.zero_grad()
+            model(x).square().mean().backward()
+    torch.cuda.synchronize()
+    expected = net[0].weight.grad.cpu()
+    net.zero_grad()
+    with torch.cuda.graph(graph := torch.cuda.CUDAGraph()):
+        model(x).square().mean().backward()
+    graph.replay()
+    torch.save(net[0].weight.grad.cpu().equal(expected), f"cuda.{rank}")
+    """
+    scripts.write(START, captures)
+    assert train(scripts, ["compress.name=auto"], "cuda", 2) == [True, True]
+    assert "the CUDA graph keeps compress.name=int8" in scripts.log
+
+
+def test_too_little_shared_memory_keeps_gpus_without_peer_access_exact(scripts):
+    small = (
+        "import shutil, types; shutil.disk_usage = lambda _: types.SimpleNamespace(free=64 << 20)"
+    )
+    scripts.write(START, small, BUCKETS, TRAIN)
+    train(scripts, ["compress.name=int8"], "cuda", 4)
+    assert "need 221 MiB of /dev/shm" in scripts.warnings()[0] and "int8 sends" not in scripts.log
+
+
+def test_subgroups_take_one_split_for_each_partition(scripts):
+    splits = """
+    splits, split = [], dist.split_group
+    dist.split_group = lambda *arguments: splits.append(arguments[1]) or split(*arguments)
+    """
+    start = START.replace(
+        '"gloo")', '"gloo", device_id=torch.device("cuda", int(os.environ["RANK"])))'
+    )
+    scripts.write("import os", start, splits, BUCKETS, TRAIN, "assert len(splits) == 2, splits")
+    train(scripts, ["preset=across_sites", "sync.period=4"], "cuda", 4)
+    assert "int4 sends" in scripts.log
 
 
 def test_backward_continues_while_a_bucket_is_sent(scripts):

@@ -117,6 +117,33 @@ def test_int4_gives_the_bits_of_the_operations_at_a_low_cost(scripts, nodes):
     assert 2 < held <= 3 and 3 <= kernels <= 8 and 8 < moved <= 40
 
 
+def test_stages_do_not_hang_if_pytorch_issues_the_transfers_one_by_one(scripts):
+    one_by_one = """
+    def in_turn(transfers):
+        for each in transfers:
+            log.append((each.op.__name__, each.peer))
+            each.op(each.tensor, each.peer, each.group).wait()
+        return []
+    dist.batch_isend_irecv, log = in_turn, []
+    assert means(GPU, [0]).equal(means(CPU, [0]))
+    assert all((name == "isend") == (rank < peer) for name, peer in log[::2]) and log
+    """
+    scripts.write(START, one_by_one)
+    scripts.run(ranks=4)
+
+
+def test_kernels_compile_for_a_gpu_that_is_newer_than_nvrtc(scripts):
+    newer = """
+    major, _ = torch.cuda.get_device_capability()
+    torch.cuda.get_device_capability = lambda _: (major, 4)
+    assert isinstance(device_kernels.fastest("int4", True, GPU)[0], device_kernels.Kernels)
+    from lockstep._run.compression.codecs import share_size
+    assert share_size(10**6) // 256 * 130 % 16 == 0 and share_size(1) == 256
+    """
+    scripts.write(START, newer)
+    scripts.run()
+
+
 def test_a_rank_with_wrong_kernels_falls_back_alone(scripts):
     scripts.write(START, BROKEN)
     scripts.run(ranks=2)

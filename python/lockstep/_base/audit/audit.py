@@ -134,7 +134,7 @@ class Audit:
         rows = torch.stack([*sizes, biases, cosines, found.is_empty], 1).tolist()
         earlier, self.strikes, unbounded = self.strikes, {}, {}
         for name, (error, absolute, bias, cosine, is_empty) in zip(names, rows):
-            bound, least_cosine = self.plan.tolerance(self.compressors[name])
+            bound, least_cosine = self.plan.tolerance(self.compressors[name], self.shard is None)
             if bound == math.inf:
                 unbounded[name] = bool(is_empty) or cosine < least_cosine
             elif error > bound or bias > LARGEST_BIAS:
