@@ -165,6 +165,16 @@ def test_few_weights_with_small_gradients_are_found(scripts):
     assert "loses small gradients of '0.weight':" in scripts.warnings()[0]
 
 
+def test_tensor_that_is_flagged_later_gets_a_note_with_all_rules(scripts):
+    later = "    if step == 30: net[3].weight.register_hook(lambda each: each * unit.repeat(2))\n"
+    scripts.write(
+        UNITS.replace("    x = torch.randn(32, 64)\n", later + "    x = torch.randn(32, 64)\n")
+    )
+    loss_of(scripts, ["compress.name=int8"], "ddp", 170)
+    assert len(scripts.warnings()) == 1
+    assert re.search(r'note: int8 loses .*"0.weight=none", "3.weight=none"', scripts.log)
+
+
 def test_resumed_auto_keeps_the_finer_levels(scripts):
     scripts.write(CLIMBS, UNITS)
     loss_of(scripts, ["compress.name=auto"], "ddp", 12, 75, status=75)

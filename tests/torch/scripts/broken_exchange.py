@@ -1,5 +1,5 @@
-"""broken_exchange.py DEVICE ROUTE...: breaks a working exchange in several ways. The audit must find
-each within 20 steps, after which the gradients are exact and the replicas are equal."""
+"""broken_exchange.py DEVICE ROUTE...: breaks a working exchange in several ways. The audit must
+find each within 20 steps, after which the gradients are exact and the replicas are equal."""
 
 import copy
 import os

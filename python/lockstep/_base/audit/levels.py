@@ -22,6 +22,7 @@ from .audit import PERIOD, Audit, Share
 # Simulated trainings with a smaller error share kept their loss.
 SHARE_LIMIT = 0.35
 LOST_LIMIT = 0.04  # of a tensor's weights; the error share hides so small a part
+LAYER_NUMBER = r"(?<![^.])\d+(?=\.)"
 HEADROOM = 4  # the next level of `auto` has at least this many times the error share
 
 
@@ -31,15 +32,17 @@ class Findings:
 
     steps: int = 0  # those that were audited
     error_shares: dict[str, float] = field(default_factory=dict)  # the largest, by tensor
+    lost_weights: dict[str, float] = field(default_factory=dict)  # likewise, as fractions
     flagged: dict[str, str] = field(default_factory=dict)  # with their compressors from then on
     failure: str = ""
 
-    def add(self, name: str, share: float) -> None:
+    def add(self, name: str, share: float, lost: float) -> None:
         self.error_shares[name] = max(round(share, 4), self.error_shares.get(name, 0))
+        self.lost_weights[name] = max(round(lost, 4), self.lost_weights.get(name, 0))
 
     def merge(self, other: Findings) -> None:
         for name, share in other.error_shares.items():
-            self.add(name, share)
+            self.add(name, share, other.lost_weights[name])
         self.flagged.update(other.flagged)
         self.failure = self.failure or other.failure
 
@@ -67,7 +70,8 @@ class Levels:
         self.setting, self.choice, self.audit = setting, choice, audit
         self.findings, self.say, self.feeds_optimizer = findings, say, feeds_optimizer
         self.limits: dict[str, str] = {}  # the coarsest level that `auto` may use, by tensor
-        self.is_off = self.is_captured = self.has_warned = False
+        self.cure: list[tuple[str, str]] = []  # the rules that the log has proposed
+        self.is_off = self.is_captured = False
 
     @property
     def plan(self) -> CompressionPlan:
@@ -115,7 +119,7 @@ class Levels:
             compressor = self.audit.compressors[name]
             is_bad = compressor not in FAR_OFF and _exceeds(share)
             if is_bad or share.audits >= PERIOD:
-                findings.add(name, share.mean)
+                findings.add(name, share.mean, share.lost)
             if compressor not in levels or self.setting.ruled(name):
                 if is_bad and share.audits >= PERIOD:
                     findings.flagged[name], named[name] = compressor, share
@@ -126,27 +130,31 @@ class Levels:
                 self.limits[name] = findings.flagged[name] = compressor
         if moved:
             self.say(f"compress.name=auto takes a finer level for {_harm(moved)}")
-        if named and not self.has_warned:
-            self.has_warned = True
-            self._warn(named)
+        if named:
+            self._propose_rules(named)
 
-    def _warn(self, shares: Mapping[str, Share]) -> None:
-        patterns = {
-            re.sub(r"\d+", "*", each) if len(shares) > 4 else each: "none" for each in shares
-        }
-        rules = [f"{each}={name}" for each, name in (*patterns.items(), *self.setting.rules)]
-        self.say(
-            f"warning: {self.setting.label} loses small gradients of {_harm(shares)}. To cure "
-            f"that, use --set 'compress.rules={json.dumps(rules)}', or compress.name=auto"
-        )
+    def _propose_rules(self, shares: Mapping[str, Share]) -> None:
+        """Warns once. If later tensors need more rules, a note has all of them."""
+        # Among many tensors, a wildcard stands for the number of a layer.
+        names = [re.sub(LAYER_NUMBER, "*", each) if len(shares) > 4 else each for each in shares]
+        is_known = self.setting._replace(rules=self.cure).ruled
+        if new := {name: "none" for name, tensor in zip(names, shares) if not is_known(tensor)}:
+            level, self.cure = "note" if self.cure else "warning", [*self.cure, *new.items()]
+            rules = json.dumps(
+                [f"{each}={name}" for each, name in (*self.cure, *self.setting.rules)]
+            )
+            self.say(
+                f"{level}: {self.setting.label} loses small gradients of {_harm(shares)}. To cure "
+                f"that, use --set 'compress.rules={rules}', or compress.name=auto"
+            )
 
 
 def _harm(shares: Mapping[str, Share]) -> str:
     mean, lost, _ = map(max, zip(*shares.values()))
-    return (
-        f"{listing(shares)}: compression error is up to {100 * mean:.0f} % of Adam's second "
-        f"moment, and drowns the gradients of up to {100 * lost:.0f} % of the weights"
-    )
+    harm = f"compression error is up to {100 * mean:.0f} % of Adam's second moment"
+    if lost > LOST_LIMIT:
+        harm += f", and drowns the gradients of up to {100 * lost:.0f} % of the weights"
+    return f"{listing(shares)}: {harm}"
 
 
 def make_replicas_equal(

@@ -93,7 +93,7 @@ class Ranks:
             self._run(dist.all_to_all_single, received, shares.contiguous(), splits, splits)
             return received.flatten(0, 1)
         # With splits of zero, NCCL would still connect to all other ranks, and wait for them.
-        transfers = []
+        transfers: list[dist.P2POp] = []
         for peer, share, place in zip(peers, shares, received):
             if peer == self.rank:
                 place.copy_(share)

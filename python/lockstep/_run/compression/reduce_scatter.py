@@ -31,7 +31,8 @@ def reduce_scatter(
     sizes = [len(each) + -len(each) % BLOCK for each in outputs]
     size = share_size(sum(sizes))
     sizes[-1] += size - sum(sizes)
-    zeros, columns = inputs[0].new_zeros(ranks.size, size - sum(map(len, outputs))), []
+    zeros = inputs[0].new_zeros(ranks.size, size - sum(map(len, outputs)))
+    columns: list[Tensor] = []
     for each, padded in zip(inputs, sizes):
         columns += each, zeros[:, : padded - each.shape[1]]
     # The stages deliver the rows by local rank, and then by node.
