@@ -265,14 +265,14 @@ class Average:
         if ranks.sent_off_node:
             share = ranks.sent_off_node / ranks.scatter_bytes(self.exact_bytes)[1]
             text += f", and {100 * share:.3g} % of the fewest that it sends out of a node"
-        if self.scatters:
-            text += "; the all-gathers of the weights stay exact"
         if share >= NO_SAVING and not self.levels.limits:
             text = (
                 f"warning: {text}, so it saves nothing; 1-D tensors and those below "
                 "compress.min_elements are never compressed, and a low-rank compressor needs "
                 "matrices that are much larger than its rank"
             )
+        elif self.scatters:
+            text += "; the all-gathers of the weights stay exact"
         self.context.directory.note(text)
 
 
