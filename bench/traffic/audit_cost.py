@@ -20,7 +20,7 @@ import torch.distributed as dist
 from lockstep._base.audit.audit import Audit
 from lockstep._run.compression import fsdp
 
-WARM_UP, STEPS = 16, 48
+WARM_UP, STEPS = 16, 49
 spent = {"seconds": 0.0, "bytes": 0.0}
 
 

@@ -17,7 +17,7 @@ import torch.distributed as dist
 
 from lockstep._run.compression import device_exchange
 
-WIDTH, WARM_UP, STEPS, HEADER_BYTES = 1024, 12, 16, 66
+WIDTH, WARM_UP, STEPS, HEADER_BYTES = 1024, 12, 14, 66
 PAYLOAD = 2 * WIDTH**2 * 130 / 256  # two matrices in int4
 
 

@@ -98,6 +98,20 @@ def test_own_class_that_is_no_estimate_is_turned_off(scripts, body):
     )
 
 
+def test_own_random_sketch_is_no_fault(scripts):
+    (scripts.path / "mine.py").write_text("""
+import torch
+class Sketch:
+    def compress(self, tensor):
+        direction = torch.randn(tensor.shape[1], 1)
+        return [tensor @ direction, direction], None
+    def decompress(self, payload, _):
+        return payload[0] @ payload[1].T / 64
+""")
+    scripts.write(DDP_SCRIPT, "[step() for _ in range(22)]")
+    assert "is turned off" not in scripts.run("--set=compress.name=mine.py:Sketch", ranks=2)
+
+
 @pytest.mark.parametrize("name", ["int4", "topk", "ef_sign", "qsgd", "powersgd"])
 def test_spikes_and_nan_are_no_fault_of_the_exchange(scripts, name):
     scripts.write(
@@ -184,9 +198,10 @@ def test_resumed_auto_keeps_the_finer_levels(scripts):
 
 
 @needs_fsdp
-def test_fsdp_sends_small_and_one_dimensional_tensors_exactly(scripts):
+@pytest.mark.parametrize("start", ["", "net.unshard()"], ids=["named", "without_names"])
+def test_fsdp_sends_small_and_one_dimensional_tensors_exactly(scripts, start):
     scripts.write(
-        """
+        f"""
         import copy, torch, torch.distributed as dist
         from torch.distributed.device_mesh import init_device_mesh
         from torch.distributed.fsdp import fully_shard
@@ -194,6 +209,7 @@ def test_fsdp_sends_small_and_one_dimensional_tensors_exactly(scripts):
         torch.manual_seed(0)
         plain = torch.nn.Sequential(torch.nn.Linear(64, 2048), torch.nn.Linear(2048, 7), torch.nn.Linear(7, 5))
         net = fully_shard(copy.deepcopy(plain), mesh=init_device_mesh("cpu", (3,)))
+        {start}
         x = torch.randn(3, 8, 64)
         net(x[dist.get_rank()]).square().mean().backward()
         plain(x).square().mean().backward()

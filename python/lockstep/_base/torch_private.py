@@ -49,6 +49,8 @@ set_cudnn_benchmark: Callable[[bool], None] = torch._C._set_cudnn_benchmark
 
 
 def foreach_norm(tensors: Mapping[str, torch.Tensor]) -> Sequence[torch.Tensor]:
+    if any(each.dtype == torch.float16 for each in tensors.values()):  # its norm could overflow
+        return [torch.linalg.vector_norm(each, dtype=torch.float32) for each in tensors.values()]
     return torch._foreach_norm(list(tensors.values())) if tensors else []
 
 

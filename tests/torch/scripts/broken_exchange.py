@@ -21,7 +21,7 @@ dist.init_process_group("nccl" if device == "cuda" else "gloo")
 rank, ranks = dist.get_rank(), dist.get_world_size()
 if device == "cuda":
     torch.cuda.set_device(rank % torch.cuda.device_count())
-WORKING_STEPS, LIMIT = 17, 20  # the fault begins just after an audit
+WORKING_STEPS, LIMIT = 15, 20  # the fault begins just after an audit
 
 
 def keep_half_local(result, own, earlier):

@@ -20,7 +20,8 @@ from ..messages import listing
 from ..stepping import is_capturing
 from .sampling import VALUES, AllReduce, Measurement, Places, Sample
 
-PERIOD = 8  # steps between audits, after as many audits in a row
+IN_A_ROW = 8  # the first steps are all audited
+PERIOD = 7  # steps between later audits; a prime meets each of several alternating passes
 WINDOW = 16  # audits that sample the same weights
 GPU_DELAY = 3  # steps after which a GPU has almost always completed an audit
 # A fault must show in this many audits in a row. A compressor without an error bound gets more.
@@ -45,7 +46,7 @@ class Audit:
     def __init__(self, all_reduce: AllReduce, ranks: int, shard: int | None = None) -> None:
         """With a `shard`, this rank decodes only that of `ranks` equal parts of each tensor."""
         self.all_reduce, self.ranks, self.shard = all_reduce, ranks, shard
-        self.steps = self.started = 0
+        self.steps = self.evaluated = 0
         self.failure = ""  # why the results cannot be trusted
         self.restart(CompressionPlan("none", {}), {})
 
@@ -53,14 +54,14 @@ class Audit:
         """Begins with other compressors for these tensors, and drops the unfinished audits."""
         self.plan = plan
         self.compressors = {name: plan.compressor_of(name, each) for name, each in tensors.items()}
-        self.in_a_row = PERIOD  # the next steps that are all audited
+        self.in_a_row = IN_A_ROW  # the next steps that are all audited
         self.sample: Sample | None = None
         self.pending: collections.deque[Sample] = collections.deque()
         self.strikes: dict[str, tuple[int, float]] = {}  # with the last squared error
         self._new_window()
 
     def _new_window(self) -> None:
-        self.places = Places(self.started)
+        self.places = Places(self.steps)
         self.window: dict[str, Tensor] = {}  # sums of squared errors, decoded and true values
         self.counts: collections.Counter[str] = collections.Counter()
 
@@ -90,7 +91,6 @@ class Audit:
         if sample is not None and sample.outputs:
             sample.start(self.all_reduce)
             self.pending.append(sample)
-            self.started += 1
             self.in_a_row -= 1
         self.steps += 1
         for each in self.pending:
@@ -105,6 +105,7 @@ class Audit:
         return shares
 
     def _evaluate(self, sample: Sample) -> dict[str, Share]:
+        self.evaluated += 1
         if (found := sample.read()) is None:
             self.failure = DIFFERENT
             return {}
@@ -127,9 +128,10 @@ class Audit:
         exact, decoded = found.exact, found.decoded
         errors = (decoded - exact).clamp(-LARGEST_ERROR, LARGEST_ERROR)
         biases = (errors * exact).mean(1).square() / exact.square().mean(1)
-        # Of a sparse result, the sample has too few values to give a direction.
-        is_dense = decoded.count_nonzero(1) > 0.9 * VALUES
-        cosines = torch.cosine_similarity(decoded, exact).where(is_dense, math.nan)
+        # A sparse result has too few values for a direction, and a sketch has another length.
+        lengths = (decoded.norm(dim=1) / exact.norm(dim=1)).log2().abs()
+        is_comparable = (decoded.count_nonzero(1) > 0.9 * VALUES) & (lengths < 1)
+        cosines = torch.cosine_similarity(decoded, exact).where(is_comparable, math.nan)
         sizes = errors.square().mean(1), (decoded - exact).square().mean(1) * found.scale
         rows = torch.stack([*sizes, biases, cosines, found.is_empty], 1).tolist()
         earlier, self.strikes, unbounded = self.strikes, {}, {}

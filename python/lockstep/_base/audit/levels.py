@@ -17,7 +17,7 @@ from ..compression_plan import FAR_OFF, CompressionPlan
 from ..group import Group
 from ..messages import listing
 from ..stepping import is_capturing
-from .audit import PERIOD, Audit, Share
+from .audit import IN_A_ROW, Audit, Share
 
 # Simulated trainings with a smaller error share kept their loss.
 SHARE_LIMIT = 0.35
@@ -49,7 +49,7 @@ class Findings:
 
 def _exceeds(share: Share) -> bool:
     """Returns whether the error is too large. Few audits overestimate it, so they need a margin."""
-    loses_weights = share.audits >= PERIOD and share.lost > LOST_LIMIT
+    loses_weights = share.audits >= IN_A_ROW and share.lost > LOST_LIMIT
     return loses_weights or share.mean > SHARE_LIMIT + (1 - SHARE_LIMIT) / share.audits
 
 
@@ -96,14 +96,16 @@ class Levels:
         `auto`. Nothing changes after the capture of a CUDA graph, which uses the buffers."""
         if is_capturing() and not self.is_captured:
             self.is_captured = self.choice.is_final = True
-            self.say(f"the CUDA graph keeps compress.name={self.choice.name}, and is not audited")
+            self.say(
+                f"the CUDA graph keeps compress.name={self.audit.plan.name}, and is not audited"
+            )
         if self.is_captured:
             self.audit.restart(self.setting.exact, {})
             return False
-        before, started = self.plan, self.audit.started
+        before, evaluated = self.plan, self.audit.evaluated
         # A tensor must not reach a coarser level before the audit has seen it at this one.
         shares = self.audit.end_step(waits=counts and self.choice.end_step())
-        self.findings.steps += self.audit.started - started
+        self.findings.steps += self.audit.evaluated - evaluated
         if self.audit.failure and not self.is_off:
             self.findings.failure = self.audit.failure
             self.turn_off(f"{self.audit.failure}; training continues uncompressed")
@@ -118,10 +120,10 @@ class Levels:
         for name, share in shares.items():
             compressor = self.audit.compressors[name]
             is_bad = compressor not in FAR_OFF and _exceeds(share)
-            if is_bad or share.audits >= PERIOD:
+            if is_bad or share.audits >= IN_A_ROW:
                 findings.add(name, share.mean, share.lost)
             if compressor not in levels or self.setting.ruled(name):
-                if is_bad and share.audits >= PERIOD:
+                if is_bad and share.audits >= IN_A_ROW:
                     findings.flagged[name], named[name] = compressor, share
             elif is_bad:
                 self.limits[name] = findings.flagged[name] = levels[levels.index(compressor) - 1]
@@ -158,9 +160,13 @@ def _harm(shares: Mapping[str, Share]) -> str:
 
 
 def make_replicas_equal(
-    group: Group, parameters: Mapping[str, torch.Tensor], gradients: Mapping[str, torch.Tensor]
+    group: Group,
+    parameters: Mapping[str, torch.Tensor],
+    gradients: Mapping[str, torch.Tensor],
+    steps: int = 0,
 ) -> None:
-    """Collective. Gives all ranks the first one's parameters, gradients and optimizer state."""
+    """Collective. Gives all ranks the parameters, gradients and optimizer state of the first one
+    with the most `steps`. Under join(), the others may be out of date."""
     found = {**parameters, **{f"{name} gradient": each for name, each in gradients.items()}}
     # This happens at most once per model, so it is not worth following the optimizers all along.
     for optimizer in gc.get_objects():
@@ -172,7 +178,8 @@ def make_replicas_equal(
     tensors = {name: each.data for name, each in found.items() if isinstance(each, torch.Tensor)}
     local = {name: getattr(each, "to_local", each.detach)() for name, each in tensors.items()}
     # Under ZeRO, only one rank has the state of a parameter.
-    common = set(local).intersection(*group.allgather_object(list(local)))
-    for name in sorted(common):
-        own = local[name].to("cpu", copy=True) if group.place.rank == 0 else None
-        local[name].copy_(cast(torch.Tensor, group.broadcast_object(own)))
+    counts, names = zip(*group.allgather_object((steps, list(local))))
+    root = counts.index(max(counts))
+    for name in sorted(set(local).intersection(*names)):
+        own = local[name].to("cpu", copy=True) if group.place.rank == root else None
+        local[name].copy_(cast(torch.Tensor, group.broadcast_object(own, root)))

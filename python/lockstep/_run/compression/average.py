@@ -6,6 +6,7 @@ gradients use device_exchange.py if it has their compressors, and all others lib
 
 from __future__ import annotations
 
+import gc
 import itertools
 import math
 import weakref
@@ -92,7 +93,8 @@ class Average:
 
     def _say(self, text: str) -> None:
         if self.ranks.rank == 0:
-            self.context.directory.print(text)
+            is_part = self.ranks.size < len(self.context.groups.everyone)
+            self.context.directory.print(f"{text} (ranks {self.members})" if is_part else text)
 
     def _sum(self, sample: torch.Tensor) -> Any:
         """Starts the all-reduce of an audit."""
@@ -104,6 +106,10 @@ class Average:
         """Collective. Keeps the exchange exact if an all-to-all could crash NCCL."""
         setting = self.levels.setting
         names = {*setting.levels, setting.name, *(name for _, name in setting.rules)}
+        # The connections of an earlier model already take their share of that memory.
+        others = (each for each in self.context.averages if each.ranks.group is self.ranks.group)
+        if any(each.ranks.connected for each in others):
+            return
         if names & {"int8", "int4"} and "nccl" in dist.get_backend_config(self.ranks.group):
             lack = self.ranks.lack_of_shared_memory() if torch.cuda.is_initialized() else ""
             if reason := max(self.group.allgather_object(lack)):
@@ -128,6 +134,8 @@ class Average:
     def create(self, buckets: Sequence[Tensors]) -> None:
         """Collective. Creates or replaces the exchange. The gradients are in the order in which
         they complete."""
+        if any(each.state or each.compressor.states() for each in self._own_codecs()):
+            self.context.note_once("the compressor begins anew whenever its tensors change or jump")
         self._free()
         options = self.context.options
         gradients = {key: each for bucket in buckets for key, each in bucket.items()}
@@ -218,10 +226,10 @@ class Average:
             self._release_abandoned()
         self.steps += 1
         if self.levels.end_step(counts) and self.audit.failure and parameters:
-            make_replicas_equal(self.group, parameters, gradients)
+            make_replicas_equal(self.group, parameters, gradients, self.context.directory.step)
         if self.awaits_state:  # under join(), a rank may make no step
             self.awaits_state = not any(self.group.allgather_object(stored.optimizer is not None))
-        if self.choice.is_final and self.levels.setting.name == "auto":
+        if self.choice.is_final and self.levels.setting.name == "auto" and not self.levels.is_off:
             self.context.note_noise(self.choice.name)
             stored.keep_choice(self.key, self.choice.name, self.levels.limits)
         if not self.levels.is_captured:
@@ -236,17 +244,21 @@ class Average:
     def _release_abandoned(self) -> None:
         """Collective. Releases the earlier models of this group that all its ranks have dropped.
         The garbage collector cannot do it, because closing a connection is collective."""
-        averages = self.context.averages
-        earlier = [each for each in averages if each.members == self.members and each is not self]
-        dropped = {each.key for each in earlier if each.owner() is None}
-        dropped = (
-            dropped.intersection(*self.group.allgather_object(dropped)) if earlier else dropped
-        )
+        earlier = [e for e in self.context.averages if e.members == self.members and e is not self]
+        if not earlier:
+            return
+        if any(each.owner() is not None for each in earlier):
+            gc.collect()  # FSDP2 models are in reference cycles
+        dropped = self.group.allgather_object({e.key for e in earlier if e.owner() is None})
         for each in earlier:
-            if each.key in dropped:
-                each._free()
-                self.context.groups.disconnect(each.group)
-                averages.remove(each)
+            if all(each.key in keys for keys in dropped):
+                each.release()
+
+    def release(self) -> None:
+        """Collective. Frees the exchange and its connection."""
+        self._free()
+        self.context.groups.disconnect(self.group)
+        self.context.averages.remove(self)
 
     def share(self) -> float:
         """Returns the share of the uncompressed bytes that the current exchange has sent, or 0."""

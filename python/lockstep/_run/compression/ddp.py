@@ -81,7 +81,7 @@ class Hook:
         """Passes all later buckets to the script's own hook."""
         self.replacement = hook
         if self.average.exchange is None:  # so the run reports compress.name as unused
-            self.average.context.averages.remove(self.average)
+            self.average.release()
         self.average.context.warn_not_applied(", because the script registers its own DDP hook")
 
     def _gradients_of(self, bucket: Any, buffer: torch.Tensor) -> dict[str, torch.Tensor]:

@@ -125,26 +125,23 @@ def _compress(context: Context, model: torch.nn.Module) -> None:
     """Collective. Attaches the compressor to the model's FSDP2 layers that do not have it yet."""
     layers: list[Any] = list(filter(private.is_fsdp_layer, model.modules()))
     names = {id(each): name for name, each in model.named_parameters()}
-    replicas: dict[Any, Replicas] = {}
-    scatters: dict[Any, ReduceScatter] = {}
+    stand_ins: dict[Any, Replicas | ReduceScatter] = {}  # by process group
     for layer, group in _layers_to_compress(context, layers):
-        if not group.replicas:
-            if group.shards not in scatters:
-                scatters[group.shards] = ReduceScatter(context, group.shards)
-            layer.set_custom_reduce_scatter(scatters[group.shards])
-            continue
-        if group.replicas not in replicas:
-            replicas[group.replicas] = Replicas(context, group.replicas)
-        known = replicas[group.replicas].parameters
+        ranks = group.replicas or group.shards
+        if ranks not in stand_ins:
+            stand_ins[ranks] = (Replicas if group.replicas else ReduceScatter)(context, ranks)
+        known = stand_ins[ranks].parameters
         for record in group.records:
-            # FSDP names its records at the first pass, which may come after compress_replicas().
+            # FSDP names its records at the first pass, unless the model is unsharded then.
             name = private.fsdp_parameter_name(record) or names.get(
-                id(private.fsdp_parameter(record))
+                id(private.fsdp_parameter(record)), ""
             )
-            known[name or str(len(known))] = record
-        private.replace_fsdp_replicas(layer, replicas[group.replicas])
-    stand_ins: list[Any] = [*replicas.values(), *scatters.values()]
-    for each, layer in itertools.product(stand_ins, layers):
+            known[name if name and name not in known else f"{name}#{len(known)}"] = record
+        if group.replicas:
+            private.replace_fsdp_replicas(layer, stand_ins[ranks])
+        else:
+            layer.set_custom_reduce_scatter(stand_ins[ranks])
+    for each, layer in itertools.product(stand_ins.values(), layers):
         private.after_fsdp_backward(layer, each.after_backward)
 
 

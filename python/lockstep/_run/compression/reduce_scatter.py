@@ -7,6 +7,7 @@ shard of each gradient in turn, so a gradient is a range of columns.
 from __future__ import annotations
 
 import collections
+import functools
 from collections.abc import Sequence
 from typing import Any
 
@@ -55,9 +56,15 @@ class ReduceScatter:
     def __init__(self, context: Context, group: Any) -> None:
         self.context = context
         self.average = Average(context, group, self, scatters=True)
-        self.records: list[Any] = []  # FSDP's records of the parameters in the next call
+        self.parameters: dict[str, Any] = {}  # FSDP's records
+        self.records: list[Any] = []  # those of the next call
         self.pending = False
+        self.stream: Any = None  # FSDP's, on a GPU
         self.step = -1  # of the last pass; only the first pass of a step counts for `auto`
+
+    @functools.cached_property
+    def names(self) -> dict[int, str]:
+        return {id(record): name for name, record in self.parameters.items()}
 
     @staticmethod
     def before_reduce(records: list[Any], *arguments: object, **_: object) -> None:
@@ -91,7 +98,7 @@ class ReduceScatter:
     def _reduce(self, records: list[Any], output: Tensor, whole: Tensor, op: Any) -> None:
         """Collective. Sends each gradient with its own compressor."""
         plan, ranks, audit = self.average.plan, self.average.ranks, self.average.audit
-        names = list(map(private.fsdp_parameter_name, records))
+        names = [self.names[id(each)] for each in records]
         sizes, shard_sizes = zip(*map(private.fsdp_sizes, records))
         inputs = dict(zip(names, whole.view(ranks.size, -1).split(shard_sizes, 1)))
         outputs = dict(zip(names, output.split(shard_sizes)))
@@ -120,8 +127,12 @@ class ReduceScatter:
                 self.context.note_once(text)
             reduce_scatter(operations, ranks, sent, results, factor)
         audit.after(outputs, factor)
+        self.stream = torch.cuda.current_stream(whole.device) if whole.is_cuda else None
 
     def after_backward(self) -> None:
+        # After set_is_last_backward(False), FSDP has not waited for the stream of the samples.
+        if self.stream is not None and self.average.audit.sample is not None:
+            torch.cuda.current_stream(self.stream.device).wait_stream(self.stream)
         if self.pending:
             self.pending, before, self.step = False, self.step, self.context.directory.step
             self.average.end_step({}, {}, counts=before != self.step)

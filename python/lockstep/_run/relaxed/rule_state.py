@@ -45,6 +45,7 @@ class RuleState(Observer):
         stored = self._read()
         launches = self.world.allgather_object(stored.get("launch"))
         self.has_stored = launches[0] is not None
+        self.source = self.source if self.has_stored else self.path  # or it is of another rule
         is_common = self.has_stored and len(set(launches)) == 1
         rules().stored_states = stored["states"] if is_common else []
         directory.note(
