@@ -95,6 +95,7 @@ nav:
   - Benchmarks:
       - benchmarks/training.md
       - benchmarks/communication.md
+      - benchmarks/low-bits.md
       - benchmarks/large-jobs.md
       - benchmarks/simulation.md
       - benchmarks/starts.md

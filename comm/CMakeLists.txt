@@ -88,6 +88,7 @@ lockstep_library(
       compress/ef_sign.cpp
       compress/patterns/mapped_two_shot.cpp
       compress/moment_signs.cpp
+      compress/patterns/normalised.cpp
       compress/onebit_adam.cpp
       compress/phases.cpp
       compress/powersgd.cpp
@@ -107,6 +108,7 @@ lockstep_library(
       compress/cpu/host_codec.cpp
       compress/cpu/int_blocks.cpp
       compress/cpu/low_rank.cpp
+      compress/cpu/normalised_blocks.cpp
       compress/cpu/select.cpp
       compress/cpu/sign_blocks.cpp
       compress/cpu/tiled_two_shot.cpp

@@ -8,6 +8,7 @@
 
 #include "comm/compress/compression.h"
 #include "comm/compress/own.h"
+#include "comm/compress/patterns/normalised.h"
 #include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
 #include "comm/exchange_settings.h"
@@ -84,7 +85,7 @@ void GradientExchange::report_share() {
   comm::CompressionTally& tally = *compression.options().tally;
   std::array bytes{static_cast<double>(tally.sent_bytes.exchange(0)),
                    static_cast<double>(tally.exact_bytes.exchange(0))};
-  share_reported_ = numbers_.step >= compression.exact_steps();
+  share_reported_ = numbers_.step >= compression.exact_steps() + comm::fill_steps(compression.options());
   if (!share_reported_) return;
   ranks_.sum(bytes);
   std::string name = compression.options().name;

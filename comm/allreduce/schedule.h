@@ -35,11 +35,13 @@ enum class Arrival : std::uint8_t { replace, add_as_left, add_as_right };
 struct RangeTo {
   int to = 0;
   Range range;
+  bool is_inner = false;  ///< a partial sum within a node, in a stage before those between nodes
 };
 struct RangeFrom {
   int from = 0;
   Range range;
   Arrival arrival = Arrival::replace;
+  bool is_inner = false;
 };
 
 /// A sum or copy inside the rank, of two ranges of the same length that are apart or equal: what becomes of

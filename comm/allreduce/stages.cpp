@@ -135,9 +135,10 @@ void Stages::add_scattered(Plan& plan, int rank, std::int64_t count, Range range
     Round& up = element_at(plan.rounds, first_round + stage);
     Round& down = element_at(plan.rounds, first_round + 2 * size() - 1 - stage);
     const Range group = group_of(stage + 1, position), own = own_chunk(stage + 1);
-    for (const auto& [owner, part] : owners_of(stage + 1, group, range, own_chunk(stage))) {
+    const bool is_inner = stage < inside_ && inside_ < size();
+    for (const auto& [owner, part, unused] : owners_of(stage + 1, group, range, own_chunk(stage))) {
       if (owner == rank) continue;
-      up.sends.push_back({owner, part});
+      up.sends.push_back({owner, part, is_inner});
       down.receives.push_back({owner, part});
     }
     std::vector<Range> operands;
@@ -146,9 +147,12 @@ void Stages::add_scattered(Plan& plan, int rank, std::int64_t count, Range range
       const bool is_mine = child == group_of(stage, position);
       if (is_mine) mine = operands.size();
       operands.push_back(is_mine ? own : append_workspace(plan, count, own.count));
-      for (const auto& [holder, part] : owners_of(stage, child, range, own)) {
+      for (const auto& [holder, part, unused] : owners_of(stage, child, range, own)) {
         if (holder == rank) continue;
-        up.receives.push_back({holder, {operands.back().first + part.first - own.first, part.count}});
+        up.receives.push_back({holder,
+                               {operands.back().first + part.first - own.first, part.count},
+                               Arrival::replace,
+                               is_inner});
         down.sends.push_back({holder, part});
       }
     }

@@ -116,6 +116,76 @@ LOCKSTEP_INLINE constexpr float ternary_value(std::uint32_t code) {
                             static_cast<std::int32_t>((code >> 1) & 1u));
 }
 
+// ---- the normalised format (normalised.h); bench/low_bits has chosen the constants
+
+inline constexpr std::int32_t kFillSteps = 8;  // the first exchanges send 8 bits, and fill the mean squares
+inline constexpr std::int32_t kMemorySteps = 50;       // a decay of 0.98
+inline constexpr std::uint16_t kLeastSquare = 0x3180;  // 2^-28, as the upper half of a float
+inline constexpr float kLeastExtent = 1e-30f;  // smaller blocks are zero, so that no scale is subnormal
+inline constexpr std::uint16_t kPlainBlock = 0x8000;  // in a scale: the values were not divided by units
+inline constexpr std::uint16_t kInfiniteScale = 0x7f80;
+
+/// The square root, or up to 6 % more: half the exponent.
+LOCKSTEP_INLINE constexpr float rough_root(float x) {
+  return std::bit_cast<float>((std::bit_cast<std::uint32_t>(x) >> 1) + 0x1fc00000u);
+}
+LOCKSTEP_INLINE constexpr std::uint16_t floored(std::uint16_t square) {
+  return square < kLeastSquare ? std::uint16_t{kLeastSquare} : square;
+}
+/// rough_root() of a running mean square, in 16-bit arithmetic.
+LOCKSTEP_INLINE constexpr float unit_of(std::uint16_t square) {
+  return scale_value(static_cast<std::uint16_t>((floored(square) >> 1) + 0x1fc0));
+}
+/// The factor that brings a block with this largest magnitude into [-1, 1], so that its squares stay in
+/// range. It is 0 for a block of zeros, or with NaN or Inf.
+LOCKSTEP_INLINE constexpr float shrinking(float extent) {
+  return extent >= kLeastExtent && !is_nonfinite(extent) ? 1.0f / extent : 0.0f;
+}
+
+/// The sums of squares of a block's shrunk values, its units, and their quotients.
+struct BlockSums {
+  float values, units, quotients;
+
+  /// Whether dividing by the units multiplies the squared error by at most 2, 16 or 1,024 with 2, 4 or 8
+  /// bits. Units that match the values leave it unchanged.
+  [[nodiscard]] LOCKSTEP_INLINE constexpr bool fit(int bits) const {
+    return quotients * units <= values * static_cast<float>(64 << 3 * bits / 2);
+  }
+  [[nodiscard]] LOCKSTEP_INLINE constexpr float sent(int bits) const {
+    return fit(bits) ? quotients : values;
+  }
+  /// 1 / the best distance between levels for normal values (Max 1960), times the mean excess of
+  /// rough_root().
+  [[nodiscard]] LOCKSTEP_INLINE constexpr float levels_per_unit(int bits) const {
+    return (bits == 2 ? 16.4f : bits == 4 ? 48.7f : 530.0f) / rough_root(sent(bits));
+  }
+  /// <y, y> / <y, codes> for the rotated block y, before shrinking.
+  [[nodiscard]] LOCKSTEP_INLINE constexpr std::uint16_t scale(float extent, float product, int bits) const {
+    if (is_nonfinite(extent) || extent < kLeastExtent) return extent < kLeastExtent ? 0 : kInfiniteScale;
+    return static_cast<std::uint16_t>(scale_near(sent(bits) / product * extent) |
+                                      (fit(bits) ? 0 : kPlainBlock));
+  }
+};
+
+/// The nearest level, from 0 to 2^bits - 1. The clamped sum is positive, so cutting is flooring.
+LOCKSTEP_INLINE constexpr std::int32_t level_of(float scaled, int bits) {
+  const auto level = static_cast<std::int32_t>(scaled + static_cast<float>(1 << (bits - 1)));
+  return std::clamp(level, 0, (1 << bits) - 1);
+}
+/// A level's code is an odd integer: -3, -1, 1 or 3 with two bits.
+LOCKSTEP_INLINE constexpr std::int32_t odd_code(std::int32_t level, int bits) {
+  return 2 * level + 1 - (1 << bits);
+}
+
+/// The mean square after an exchange that `age` others have preceded. `value` is relative to the largest of
+/// its block. Once they are filled, a spike raises a mean square by at most 30 %.
+LOCKSTEP_INLINE constexpr std::uint16_t next_square(std::uint16_t stored, float value, std::int32_t age) {
+  const float weight = 1.0f / static_cast<float>(age < kMemorySteps ? age + 1 : kMemorySteps);
+  const float old = scale_value(floored(stored)), square = value * value;
+  const float most = old * (age < kFillSteps ? 0x1p28f : 16.0f);
+  return scale_near(old + weight * ((square < most ? square : most) - old));
+}
+
 // ---- rotation (hadamard.h)
 
 /// Sign of element i of a rotated block: bit 31 of a fixed hash.

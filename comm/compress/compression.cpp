@@ -129,7 +129,8 @@ void Compression::add_group(Entry& entry, const Bucket& bucket, const std::strin
                                   .mapped = collectives_ == nullptr ? nullptr : collectives_->mapped_memory(),
                                   .period = options_.period,
                                   .algorithm = payload_algorithm(options_.algorithm.get(), topology),
-                                  .topology = topology};
+                                  .topology = topology,
+                                  .of_deltas = options_.of_deltas};
   const auto& row = compressor_row(name);
   const Options settings = options_.settings ? options_.settings(name) : Options::of(row.settings);
   auto compressor = row.make(settings, context);

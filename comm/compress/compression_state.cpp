@@ -71,12 +71,15 @@ void Compression::save_alone(StateWriter& writer) {
 
 bool Compression::load(const StateReader& reader) {
   if (!any()) return true;
-  if (!reader.has("groups") || reader.text("groups") != signature() || other_units(reader)) return false;
+  const bool fits = reader.has("groups") && reader.text("groups") == signature() && !other_units(reader);
   for (const auto& entry : entries_) {
-    for (const auto& group : entry->groups) group->load(reader);
-    load_momentum(*entry, reader);
+    for (auto& group : entry->groups) {
+      if (auto earlier = fits ? group->predecessor(reader) : nullptr) group = std::move(earlier);
+      fits ? group->load(reader) : group->restart();
+    }
+    if (fits) load_momentum(*entry, reader);
   }
-  return true;
+  return fits;
 }
 
 bool Compression::other_units(const StateReader& reader) const {

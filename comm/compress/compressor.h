@@ -62,6 +62,7 @@ struct CompressorContext {
   /// From payload_algorithm(), for these ranks. Used only while the compressor is made.
   const Schedule* algorithm = nullptr;
   Topology topology = 1;
+  bool of_deltas = false;  ///< see CompressionOptions
 };
 
 /// What the first steps of a training are: at_once: compressed. exact: summed exactly for a while, unless
@@ -125,6 +126,12 @@ class Compressor {
   /// name; the rest under names of its own.
   void save(StateWriter& writer) const;
   void load(const StateReader& reader);
+  /// Returns the compressor of an earlier release that has saved this state under the same name, or null.
+  [[nodiscard]] virtual std::unique_ptr<Compressor> predecessor(const StateReader& /*reader*/) const {
+    return nullptr;
+  }
+  /// Instead of load(): the training continues, but not from this compressor's state.
+  virtual void restart() {}
   /// Adds what a rank of another world kept, `share` of it (1 / its ranks): afterwards every rank holds the
   /// mean residual, with the owners' part in it, so the law above goes on. Call for each old rank in order.
   /// Residuals in other units are left out.
@@ -149,6 +156,7 @@ class Compressor {
   };
 
   [[nodiscard]] const CompressorContext& context() const noexcept { return context_; }
+  [[nodiscard]] std::int64_t exact_steps() const noexcept { return exact_steps_; }
   [[nodiscard]] bool is_exact(std::int64_t step) const noexcept {
     return step < exact_steps_ || (momentum() == MomentumKind::refreshed && refreshes(step - exact_steps_));
   }

@@ -1,6 +1,7 @@
 // The compressors that are a codec, along a plan or in the two-shot pattern: casts (bf16, fp16), block-scaled
 // integers (int8, int4; QSGD: Alistarh et al., NIPS 2017), powers of two (natural compression: Horvath et al.
-// 2019).
+// 2019). The integer rows also select the normalised format (normalised.h).
+#include "comm/compress/patterns/normalised.h"
 #include "comm/compress/patterns/planned_dense.h"
 #include "comm/compress/patterns/two_shot.h"
 #include "comm/compress/payload.h"
@@ -12,21 +13,27 @@ namespace {
 
 constexpr Setting kNoFeedback = {"feedback", SettingType::boolean, "false",
                                  "error feedback: carry the quantisation error over to the next step"};
-constexpr Setting kFeedback = {"feedback", SettingType::boolean, "true",
-                               "error feedback: carry the quantisation error over to the next step"};
 constexpr Setting kNearest = {"rounding", SettingType::text, "nearest",
                               "rounding mode: round to nearest, or unbiased stochastic rounding",
                               "nearest|stochastic"};
 
+constexpr std::string_view kRotation = "apply a random Hadamard transform to each block before quantisation";
+
 constexpr Setting kCast[] = {kNoFeedback};
-constexpr Setting kInt8[] = {kNoFeedback,
-                             kNearest,
-                             {"rotate", SettingType::boolean, "false",
-                              "apply a random Hadamard transform to each block before quantisation"}};
-constexpr Setting kInt4[] = {kFeedback,
-                             kNearest,
-                             {"rotate", SettingType::boolean, "true",
-                              "apply a random Hadamard transform to each block before quantisation"}};
+constexpr Setting kInt8[] = {
+    {"normalise", SettingType::boolean, "false",
+     "divide each gradient by its running RMS, and round it without bias and without error feedback"},
+    kNoFeedback,
+    kNearest,
+    {"rotate", SettingType::boolean, "false", kRotation}};
+constexpr Setting kInt4[] = {
+    {"normalise", SettingType::boolean, "true",
+     "divide each gradient by its running RMS, and round it without bias and without error feedback; the "
+     "default does not apply if one of the other keys is set, or to a rule's deltas"},
+    {"feedback", SettingType::boolean, "true",
+     "error feedback, unless normalised: carry the quantisation error over to the next step"},
+    kNearest,
+    {"rotate", SettingType::boolean, "true", kRotation}};
 constexpr Setting kQsgd[] = {
     kNoFeedback, {"bits", SettingType::integer, "8", "bits per quantised value: 4 or 8", "[4,8]"}};
 constexpr Setting kNatural[] = {kNoFeedback};
@@ -130,21 +137,52 @@ TensorFormat natural_format(const Options& settings, const Slot& slot) {
 }
 
 template <auto Spec>
+std::unique_ptr<Compressor> make_dense(const Options& options, const CompressorContext& context) {
+  const CodecSpec spec = Spec(options);
+  if (context.algorithm == nullptr) return std::make_unique<Dense>(options, context, spec);
+  const bool feedback = options.boolean("feedback");
+  return make_planned_dense(context, spec, feedback, is_plain(spec, feedback));
+}
+
+template <CodecKind Kind>
+std::unique_ptr<Compressor> make_integers(const Options& options, const CompressorContext& context) {
+  const auto dense = std::bind_front(make_dense<integer_spec<Kind>>, options);
+  if (context.of_deltas || !is_normalised(options)) return dense(context);
+  return make_normalised(context, Kind == CodecKind::int8 ? 8 : 4,
+                         options.given("normalise") ? CompressorFactory() : dense);
+}
+
+/// Two bits with error feedback lose too much, so deltas and messages take four.
+std::unique_ptr<Compressor> make_int2(const Options& /*options*/, const CompressorContext& context) {
+  return context.of_deltas ? kInt4Row.make(Options::of(kInt4), context) : make_normalised(context, 2, {});
+}
+TensorFormat int2_format(const Options& /*settings*/, const Slot& slot) {
+  return kInt4Row.traits.format(Options::of(kInt4), slot);
+}
+
+template <auto Spec, auto Make = make_dense<Spec>>
 constexpr CompressorRegistry::Row dense_row(std::string_view name, std::string_view summary,
                                             std::span<const Setting> settings,
                                             TensorFormat (*format)(const Options&,
                                                                    const Slot&) = dense_format<Spec>) {
-  const auto make = [](const Options& options,
-                       const CompressorContext& context) -> std::unique_ptr<Compressor> {
-    const CodecSpec spec = Spec(options);
-    if (context.algorithm == nullptr) return std::make_unique<Dense>(options, context, spec);
-    const bool feedback = options.boolean("feedback");
-    return make_planned_dense(context, spec, feedback, is_plain(spec, feedback));
-  };
-  return {name, summary, settings, make, nullptr, {.format = format, .pattern = PayloadPattern::any_plan}};
+  return {name, summary, settings, Make, nullptr, {.format = format, .pattern = PayloadPattern::any_plan}};
 }
 
 }  // namespace
+
+bool is_normalised(const Options& options) {
+  if (!options.given("normalise"))
+    return options.boolean("normalise") && !options.given("feedback") && !options.given("rounding") &&
+           !options.given("rotate");
+  const bool conflicts = (options.given("feedback") && options.boolean("feedback")) ||
+                         options.text("rounding") != "nearest" ||
+                         (options.given("rotate") && !options.boolean("rotate"));
+  if (options.boolean("normalise") && conflicts)
+    throw Error(Fault::config,
+                options.where("normalise") + " always rotates, rounds to nearest, and has no feedback",
+                "remove the other settings of this compressor");
+  return options.boolean("normalise");
+}
 
 /// delta = |x|_1^2 / (n |x|^2) is 0.64 for normal values, and less for heavier tails.
 TensorFormat sign_format(const Options& /*settings*/, const Slot& slot) {
@@ -155,10 +193,15 @@ constexpr CompressorRegistry::Row kBf16 =
     dense_row<cast_spec<CodecKind::bf16>>("bf16", "sends gradients as bfloat16; halves the traffic", kCast);
 constexpr CompressorRegistry::Row kFp16 = dense_row<cast_spec<CodecKind::fp16>>(
     "fp16", "sends gradients as IEEE float16; halves the traffic", kCast);
-constexpr CompressorRegistry::Row kInt8Row = dense_row<integer_spec<CodecKind::int8>>(
-    "int8", "8-bit quantisation with one scale per block of 256 values", kInt8);
-constexpr CompressorRegistry::Row kInt4Row = dense_row<integer_spec<CodecKind::int4>>(
-    "int4", "4-bit quantisation with a Hadamard rotation and one scale per block of 256 values", kInt4);
+constexpr CompressorRegistry::Row kInt8Row =
+    dense_row<integer_spec<CodecKind::int8>, make_integers<CodecKind::int8>>(
+        "int8", "8-bit quantisation with one scale per block of 256 values", kInt8);
+constexpr CompressorRegistry::Row kInt4Row =
+    dense_row<integer_spec<CodecKind::int4>, make_integers<CodecKind::int4>>(
+        "int4", "4-bit quantisation of normalised and rotated blocks of 256 values, without bias", kInt4);
+constexpr CompressorRegistry::Row kInt2Row = dense_row<integer_spec<CodecKind::int4>, make_int2>(
+    "int2", "2-bit quantisation, normalised and unbiased like int4; a rule's deltas are sent as int4", {},
+    int2_format);
 constexpr CompressorRegistry::Row kQsgdRow = dense_row<qsgd_spec>(
     "qsgd", "QSGD: unbiased stochastic quantisation, scaled by the L2 norm of each block", kQsgd,
     qsgd_format);

@@ -14,6 +14,8 @@
 
 namespace lockstep::comm {
 
+struct NormalisedBlocks;
+
 /// The most elements a selection keeps of each run, and where the run lies in the packed array.
 struct Selection {
   std::int64_t first = 0;
@@ -110,6 +112,12 @@ struct Kernels {
                       Matrix matrix, Stream& stream);
   /// Columns of Q [rows, rank] that are zero become those of `spare`: else they would stay zero for ever.
   void (*revive)(FlatSpan q, FlatSpan spare, std::int64_t rows, int rank, Stream& stream);
+
+  /// The format of normalised.h. Zeros fill the last block, for which `squares` must have room.
+  void (*encode_normalised)(FlatSpan values, NormalisedBlocks blocks, Stream& stream);
+  void (*decode_normalised)(NormalisedBlocks blocks, FlatSpan out, Codec::Into into, Stream& stream);
+  /// Null on the host, which does this tile by tile.
+  void (*update_squares)(FlatSpan sums, std::uint16_t* squares, std::int32_t age, Stream& stream);
 };
 
 /// The kernels of `device`. Throws Fault::device when this build has none.

@@ -51,6 +51,8 @@ struct CompressionOptions {
   std::int64_t sample_every = 0;  ///< steps between comparisons with the true sum; 0: never
   /// Compression applies to messages (comm/message/) instead: the all-reduce is exact and has no state.
   bool point_to_point = false;
+  /// The values are a synchronisation rule's deltas. They keep error feedback, so int2 acts as int4.
+  bool of_deltas = false;
   /// The all-reduce algorithm that the user has named, or null. See payload_algorithm().
   std::shared_ptr<const Schedule> algorithm = {};
   std::shared_ptr<CompressionTally> tally = {};  ///< null: nothing is counted

@@ -36,6 +36,22 @@ inline constexpr BlockShape kInt4Shape{256, 128};      // two codes in a byte: i
 inline constexpr BlockShape kSignShape{1024, 128};     // bit b of byte j: value b * 128 + j
 inline constexpr BlockShape kTernaryShape{1024, 256};  // bits 2 s, 2 s + 1 of byte j: value s * 256 + j
 
+/// Of normalised.h. A block is 16 rows of 16 values, and its codes are `bits` rows of 16 u16. Each of those
+/// holds the levels of 16 / `bits` consecutive rows, from the lowest bits up.
+[[nodiscard]] constexpr BlockShape normalised_shape(int bits) noexcept { return {256, 32 * bits}; }
+
+/// The payload of some blocks in the normalised format, and their running mean squares.
+struct NormalisedBlocks {
+  std::uint16_t *scales = nullptr, *words = nullptr;
+  int bits = 4;
+  const std::uint16_t* squares = nullptr;
+
+  /// Returns the blocks from value `first` on.
+  [[nodiscard]] constexpr NormalisedBlocks from(std::int64_t first) const noexcept {
+    return {scales + first / 256, words + first / 16 * bits, bits, squares + first};
+  }
+};
+
 /// What a call does with integers.
 struct BlockFormat {
   int bits = 8;

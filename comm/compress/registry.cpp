@@ -13,7 +13,7 @@ std::unique_ptr<Compressor> no_compressor(const Options&, const CompressorContex
 constexpr CompressorRegistry::Row kNone{"none", "no gradient compression", {}, no_compressor};
 constexpr CompressorRegistry::Row kAuto{
     "auto",
-    "int8 or int4 if the steps wait for the exchange and get shorter, otherwise none",
+    "int8, int4 or int2 if the steps wait for the exchange and get shorter, otherwise none",
     {},
     no_compressor};
 
@@ -21,9 +21,9 @@ constexpr CompressorRegistry::Row kAuto{
 
 const CompressorRegistry& compressors() {
   static const CompressorRegistry::Row rows[] = {
-      kNone,     kAuto,       kBf16,     kFp16,    kInt8Row,       kInt4Row,
-      kQsgdRow,  kNaturalRow, kEfSign,   kTopKRow, kSharedTopKRow, kRandomKRow,
-      kPowerSgd, kSharedGrid, kSignVote, kDgc,     kOneBitAdam};
+      kNone,       kAuto,     kBf16,       kFp16,     kInt8Row, kInt4Row,
+      kInt2Row,    kQsgdRow,  kNaturalRow, kEfSign,   kTopKRow, kSharedTopKRow,
+      kRandomKRow, kPowerSgd, kSharedGrid, kSignVote, kDgc,     kOneBitAdam};
   static const CompressorRegistry table("compress", rows);
   return table;
 }

@@ -7,7 +7,8 @@
 
 namespace lockstep::comm {
 
-extern const CompressorRegistry::Row kBf16, kFp16, kInt8Row, kInt4Row, kQsgdRow, kEfSign, kNaturalRow;
+extern const CompressorRegistry::Row kBf16, kFp16, kInt8Row, kInt4Row, kInt2Row, kQsgdRow, kEfSign,
+    kNaturalRow;
 extern const CompressorRegistry::Row kTopKRow, kSharedTopKRow, kRandomKRow, kPowerSgd, kSharedGrid, kSignVote,
     kDgc, kOneBitAdam;
 

@@ -45,7 +45,8 @@ class Probe {
                                     .ranks = ranks,
                                     .momentum = options_.momentum,
                                     .residual_decay = options_.residual_decay,
-                                    .accepted = std::make_shared<FlatArray>(make_array({}, Dtype::i32, 1))};
+                                    .accepted = std::make_shared<FlatArray>(make_array({}, Dtype::i32, 1)),
+                                    .of_deltas = options_.of_deltas};
     const Options settings =
         options_.settings ? options_.settings(name_) : Options::of(compressors().row(name_).settings);
     const auto compressor = compressors().create(name_, settings, context);

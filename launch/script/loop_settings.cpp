@@ -7,6 +7,7 @@
 
 #include "comm/compress/auto_choice.h"
 #include "comm/compress/compressor.h"
+#include "comm/compress/patterns/normalised.h"
 #include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
 #include "comm/exchange_settings.h"
@@ -146,8 +147,10 @@ nlohmann::json compression_plan(const Config& config) {
     on_device[name]["feedback"] = settings(name).boolean("feedback");
   for (const char* name : {"int8", "int4"}) {
     on_device[name]["rotate"] = settings(name).boolean("rotate");
+    on_device[name]["normalise"] = comm::is_normalised(settings(name));
     if (settings(name).text("rounding") != "nearest") on_device.erase(name);
   }
+  on_device["int2"] = {{"normalise", true}};
   on_device["own"] = {{"class", names.contains("own") ? settings("own").text("class") : ""},
                       {"feedback", settings("own").boolean("feedback")}};
   const Options powersgd = settings("powersgd");

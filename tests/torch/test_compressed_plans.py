@@ -61,6 +61,8 @@ def test_payloads_take_the_way_of_the_uncompressed_values(tmp_path, algorithm, r
         assert exact == pytest.approx(to_next * 4 * 3 * 7 * 64 * BLOCK, abs=control_bytes)
     for name, share in SHARES.items():
         settings = f"allreduce.name={algorithm}", f"compress.name={name}"
+        if name == "int4":  # the first steps of the normalised format send 8 bits
+            settings += ("compress.int4.normalise=false",)
         sent = monitored_bytes(tmp_path, ranks, *settings)
         assert sent == pytest.approx(share * exact, abs=control_bytes), name
 

@@ -47,7 +47,7 @@ sys.exit(int(sys.argv[3]) if sys.argv[3:] else 0)
 # The levels do not depend on the speed of this machine.
 CLIMBS = """
 from lockstep._base import auto_compression
-def by_count(_, address, count):
+def by_count(_, address, count, ends_at_int4):
     return {"compressor": ["none", "int8", "int4"][min(count.value // 2, 2)], "why": "selected" * (count.value > 6)}
 auto_compression.ask_private = by_count
 """
@@ -112,7 +112,7 @@ class Sketch:
     assert "is turned off" not in scripts.run("--set=compress.name=mine.py:Sketch", ranks=2)
 
 
-@pytest.mark.parametrize("name", ["int4", "topk", "ef_sign", "qsgd", "powersgd"])
+@pytest.mark.parametrize("name", ["int4", "int2", "topk", "ef_sign", "qsgd", "powersgd"])
 def test_spikes_and_nan_are_no_fault_of_the_exchange(scripts, name):
     scripts.write(
         DDP_SCRIPT,
@@ -191,7 +191,7 @@ def test_tensor_that_is_flagged_later_gets_a_note_with_all_rules(scripts):
 
 def test_resumed_auto_keeps_the_finer_levels(scripts):
     scripts.write(CLIMBS, UNITS)
-    loss_of(scripts, ["compress.name=auto"], "ddp", 12, 75, status=75)
+    loss_of(scripts, ["compress.name=auto"], "ddp", 20, 75, status=75)
     loss_of(scripts, ["compress.name=auto"], "ddp", 20)
     assert "auto keeps int4" in scripts.log
     assert "0.weight" not in scripts.read("summary.json")["audit"]["error_shares"]

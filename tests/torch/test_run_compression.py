@@ -139,6 +139,39 @@ def test_infinite_gradient_reaches_all_ranks_and_training_recovers(scripts):
     scripts.run("--set", "compress.name=int8", ranks=2)
 
 
+DISCARDS = """
+scaler = torch.amp.GradScaler("cpu", init_scale=2.0**16)
+norms = []
+for number in range(34):
+    optimizer.zero_grad()
+    inputs = torch.randn(32, 64)
+    loss = (model(inputs) - inputs).square().mean()
+    spike = 1e9 if number == 12 else float("inf") if 20 <= number < 28 else 1
+    scaler.scale(loss * (spike if rank == 1 else 1)).backward()
+    scaler.unscale_(optimizer)
+    norms.append(float(torch.nn.utils.clip_grad_norm_(net.parameters(), 1)))
+    if number != 12:
+        scaler.step(optimizer)
+    scaler.update()
+assert scaler.get_scale() == 2.0**8
+print("outliers:", [number for number, norm in enumerate(norms) if not norm < 2 * norms[0]])
+"""
+
+
+@pytest.mark.skipif(torch.__version__ < "2.3", reason="needs the GradScaler for CPUs")
+@pytest.mark.parametrize(
+    "name, patch", [("int4", ""), ("int2", AS_ON_GPUS)], ids=["library", "device"]
+)
+def test_a_spike_and_eight_overflows_do_not_return(scripts, name, patch):
+    scripts.write(patch, DDP_SCRIPT, DISCARDS)
+    discarded = f"outliers: {[12, *range(20, 28)]}"
+    assert discarded in scripts.run("--set", f"compress.name={name}", ranks=2)
+    assert "turned off" not in scripts.log
+    if name == "int4":
+        settings = "--set", "compress.name=int4", "--set", "compress.int4.feedback=true"
+        assert "outliers: [12, 13," in scripts.run(*settings, ranks=2)
+
+
 @pytest.mark.parametrize(
     "script, warning",
     [

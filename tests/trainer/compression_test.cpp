@@ -136,7 +136,7 @@ TEST(CompressedTraining, auto_chooses_says_why_and_a_resumed_run_keeps_the_choic
   EXPECT_EQ(run_part(scratch.path(), directory, automatic, 2, false, 2).exit_code, 75);
   const StateMap saved = read_shared_state(directory);
   const std::string chosen = StateReader(saved).text("compressor");
-  EXPECT_TRUE(chosen == "none" || chosen == "int8" || chosen == "int4") << chosen;
+  EXPECT_TRUE(chosen == "none" || chosen == "int8" || chosen == "int4" || chosen == "int2") << chosen;
   EXPECT_EQ(run_part(scratch.path(), directory, automatic, 0, true, 2).exit_code, 0);
   const StateMap after = read_shared_state(directory);
   EXPECT_EQ(StateReader(after).text("compressor"), chosen);
@@ -147,7 +147,8 @@ TEST(CompressedTraining, auto_chooses_says_why_and_a_resumed_run_keeps_the_choic
 TEST(CompressedTraining, metrics_tell_of_every_bucket) {
   const ScratchDirectory scratch;
   write_tiny_images(scratch.path() + "/images.h5");
-  const Config config = tiny_config(scratch.path(), "images", overrides_for("int4", {"run.log_every=1"}));
+  const Config config = tiny_config(
+      scratch.path(), "images", overrides_for("int4", {"run.log_every=1", "compress.int4.feedback=true"}));
   comm::run_ranks_as_threads(2, [&](comm::World& world) {
     const auto log = world.rank() == 0 ? make_run_log(scratch.path(), 1) : make_silent_log();
     static_cast<void>(train(config, world, *log, {.run_directory = scratch.path()}));

@@ -100,6 +100,7 @@ comm::ExchangeOptions exchange_options(const Config& config, const SyncOptions& 
   options.compression.sample_every = config.section("compress")
                                          .used_if(options.compression.any(), "compress.name is none")
                                          .integer("sample_every");
+  options.compression.of_deltas = movements;
   if (movements) options.compression.period = sync.period;
   options.compression.seed = static_cast<std::uint64_t>(config.section("run").integer("seed"));
   return options;
@@ -136,6 +137,8 @@ std::string compression_text(const Config& config, const std::string& compressor
 std::vector<std::string> compression_notes(const Config& config, const comm::Compression& compression,
                                            const SlotLayout& layout) {
   std::vector<std::string> notes = idle_rules(config, layout);
+  if (compression.options().of_deltas && comm::SlotRules(compression.options()).names().contains("int2"))
+    notes.emplace_back("compression: a rule's deltas take int4 for int2, because they need error feedback");
   if (compression.exact_from() > 0)
     notes.push_back("compression: steps " + std::to_string(compression.exact_from()) + " to " +
                     std::to_string(compression.exact_steps()) +

@@ -1,42 +1,9 @@
 // The host's loops over packed arrays.
-#include <cmath>
-
 #include "comm/compress/cpu/cpu_kernels.h"
 #include "comm/compress/cpu/inline.h"
-#include "core/cpu_dispatch.h"
+#include "comm/compress/cpu/tiles.h"
 
 namespace lockstep::comm {
-namespace {
-
-constexpr std::int64_t kBlock = 4096;  // a 32-bit counter per lane is enough, and it stays in the first cache
-
-LOCKSTEP_HOT_LOOP std::int64_t scale_block(const float* from, float* to, float factor, std::int64_t count) {
-  std::uint32_t bad = 0;
-  LOCKSTEP_IVDEP
-  for (std::int64_t i = 0; i < count; ++i) {
-    const float value = factor * from[i];
-    bad += static_cast<std::uint32_t>(is_nonfinite(value));
-    to[i] = value;
-  }
-  return bad;
-}
-
-LOCKSTEP_HOT_LOOP std::int64_t add_residual_block(const float* gradient, float* residual, float* values,
-                                                  float factor, bool kept, std::int64_t count) {
-  std::uint32_t bad = 0;
-  const float* before = kept ? values : residual;
-  LOCKSTEP_IVDEP
-  for (std::int64_t i = 0; i < count; ++i) {
-    const float rest = before[i];
-    const float value = factor * gradient[i] + rest;
-    bad += static_cast<std::uint32_t>(is_nonfinite(value));
-    residual[i] = rest;
-    values[i] = value;
-  }
-  return bad;
-}
-
-}  // namespace
 
 void cpu_commit_or_restore(FlatSpan committed, FlatSpan current, FlatSpan accepted, Stream& stream) {
   stream.host([committed, current, accepted] {
@@ -59,25 +26,15 @@ void cpu_add_residual(FlatSpan gradient, FlatSpan residual, FlatSpan values, flo
   }
   stream.host([=] {
     const bool kept = *static_cast<const std::int32_t*>(accepted.data) != 0;
-    const float* g = gradient.as<float>().data();
-    float* e = residual.as<float>().data();
-    float* p = values.as<float>().data();
-    std::int64_t found = 0;
-    for (std::int64_t first = 0; first < gradient.count; first += kBlock) {
-      found += vectorised<add_residual_block>(g + first, e + first, p + first, factor, kept,
-                                              std::min(kBlock, gradient.count - first));
-    }
-    *static_cast<std::int64_t*>(bad.data) += found;
+    float *const e = residual.as<float>().data(), *const p = values.as<float>().data();
+    bad.as<std::int64_t>()[0] +=
+        add_residual_tile(gradient.as<float>().data(), factor, kept ? p : e, e, p, gradient.count);
   });
 }
 
 void cpu_scaled(FlatSpan from, FlatSpan to, float factor, FlatSpan bad, Stream& stream) {
   stream.host([=] {
-    std::int64_t found = 0;
-    for (std::int64_t first = 0; first < from.count; first += kBlock) {
-      found += vectorised<scale_block>(from.as<float>().data() + first, to.as<float>().data() + first, factor,
-                                       std::min(kBlock, from.count - first));
-    }
+    const std::int64_t found = scale_tile(from.as<float>().data(), to.as<float>().data(), factor, from.count);
     if (bad.count == 1) *static_cast<std::int64_t*>(bad.data) += found;
   });
 }

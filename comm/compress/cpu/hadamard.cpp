@@ -64,7 +64,44 @@ LOCKSTEP_INLINE void rotate_block(const float* x, float* out) {
   }
 }
 
+/// A row of 16-bit integers is one AVX2 register.
+struct [[gnu::packed, gnu::may_alias]] CodeRow {
+  using Value [[gnu::vector_size(2 * kSide)]] = std::int16_t;
+  Value value;
+};
+LOCKSTEP_INLINE CodeRow& row_at(std::int16_t* codes) { return *reinterpret_cast<CodeRow*>(codes); }
+
+/// Takes all blocks through each half, because loading a turned row right after its stores would stall.
+LOCKSTEP_HOT_LOOP void rotate_code_blocks(std::int16_t* codes, std::int64_t blocks) {
+  alignas(64) std::int16_t twice[kMostRotated][kSide][2 * kSide];
+  static constexpr auto kSigns = [] {
+    std::array<std::int16_t, kRotated> signs{};
+    for (std::size_t i = 0; i < kRotated; ++i) signs[i] = kSignedFactors[i] < 0 ? -1 : 1;
+    return signs;
+  }();
+  CodeRow::Value rows[kSide];
+  for (std::int64_t block = 0; block < blocks; ++block) {
+#pragma GCC unroll 16
+    for (int row = 0; row < kSide; ++row) rows[row] = row_at(codes + (block * kSide + row) * kSide).value;
+    transform_columns(rows);
+#pragma GCC unroll 16
+    for (int row = 0; row < kSide; ++row)
+      row_at(twice[block][row]).value = row_at(twice[block][row] + kSide).value = rows[row];
+  }
+  for (std::int64_t block = 0; block < blocks; ++block) {
+#pragma GCC unroll 16
+    for (int row = 0; row < kSide; ++row) rows[row] = row_at(twice[block][row] + (kSide - row) % kSide).value;
+    transform_columns(rows);
+#pragma GCC unroll 16
+    for (int row = 0; row < kSide; ++row)
+      row_at(codes + (block * kSide + row) * kSide).value =
+          rows[row] * reinterpret_cast<const CodeRow*>(kSigns.data())[row].value;
+  }
+}
+
 }  // namespace
+
+void rotate_back(std::int16_t* codes, std::int64_t blocks) { vectorised<rotate_code_blocks>(codes, blocks); }
 
 void rotate(const float* x, float* out) {
   on_vectors(kSide, [=](auto lanes) LOCKSTEP_INLINED { rotate_block<lanes(), false>(x, out); });

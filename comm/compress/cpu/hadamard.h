@@ -5,13 +5,17 @@
 // no transposition. All factors are powers of two: small integers stay exact.
 #pragma once
 
+#include <cstdint>
+
 namespace lockstep::comm {
 
-inline constexpr int kRotated = 256;
+inline constexpr int kRotated = 256, kMostRotated = 4;
 
 /// out = rotated x; out may be x.
 void rotate(const float* x, float* out);
 /// out = x rotated back; out may be x.
 void rotate_back(const float* x, float* out);
+/// Replaces up to kMostRotated blocks of integers below 128 by 16 times their rotate_back(), twice as fast.
+void rotate_back(std::int16_t* codes, std::int64_t blocks);
 
 }  // namespace lockstep::comm

@@ -14,12 +14,6 @@ namespace {
 
 constexpr int kIntBlock = kInt8Shape.block;
 
-LOCKSTEP_INLINE float largest(const float* x) {
-  std::uint32_t most = 0;
-  for (int i = 0; i < kIntBlock; ++i) most = std::max(most, magnitude_bits(x[i]));
-  return std::bit_cast<float>(most);
-}
-
 LOCKSTEP_INLINE float length(const float* x) {
   float lanes[16] = {};
   for (int row = 0; row < kIntBlock; row += 16) {
@@ -70,7 +64,7 @@ LOCKSTEP_INLINE void encode_block(const float* x, std::uint16_t* scale_bits, std
   if (format.rotate) rotate(x, rotated);
   const float* v = format.rotate ? rotated : x;
   const std::int32_t levels = bits == 8 ? 127 : 7;
-  *scale_bits = scale_for(format.length ? length(v) : largest(v), levels);
+  *scale_bits = scale_for(format.length ? length(v) : largest_in_block(v), levels);
   const float step = scale_value(*scale_bits);
   const float inverse = inverse_of(step);
   if (format.stochastic) {

@@ -4,6 +4,7 @@
 
 #include "comm/compress/cpu/cpu_kernels.h"
 #include "comm/compress/cpu/inline.h"
+#include "comm/compress/cpu/normalised_blocks.h"
 #include "core/device/memory.h"
 #include "core/tiled_gemm.h"
 
@@ -279,6 +280,9 @@ const Kernels cpu_compress_kernels{.commit_or_restore = cpu_commit_or_restore,
                                    .times_left = cpu_times_left,
                                    .orthonormalise = cpu_orthonormalise,
                                    .add_product = cpu_add_product,
-                                   .revive = cpu_revive};
+                                   .revive = cpu_revive,
+                                   .encode_normalised = cpu_encode_normalised,
+                                   .decode_normalised = cpu_decode_normalised,
+                                   .update_squares = nullptr};
 
 }  // namespace lockstep::comm

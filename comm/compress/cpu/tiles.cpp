@@ -68,9 +68,20 @@ void for_pieces_in(const Group& group, Range tile, Visit&& visit) {
 std::int64_t scale_tile(const float* from, float* to, float factor, std::int64_t count) {
   return vectorised<scale_and_count>(from, to, factor, count);
 }
+std::int64_t add_residual_tile(const float* gradient, float factor, const float* before, float* committed,
+                               float* values, std::int64_t count) {
+  return vectorised<add_and_commit>(gradient, factor, before, committed, values, count);
+}
 void add_tile(const float* from, float* to, std::int64_t count) { vectorised<add_values>(from, to, count); }
 void subtract_tile(const float* left, const float* right, float* to, std::int64_t count) {
   vectorised<subtract_values>(left, right, to, count);
+}
+
+float* GroupTiles::in_place(Range tile) const {
+  const Piece& piece = *(std::ranges::upper_bound(group->pieces, tile.first, {}, &Piece::first) - 1);
+  const bool is_inside =
+      piece.padding.empty() && tile.first + tile.count <= piece.first + piece.slot->stored_count;
+  return is_inside ? gradients + piece.slot->offset + (tile.first - piece.first) : nullptr;
 }
 
 void GroupTiles::pack(Range tile, float* values) const {

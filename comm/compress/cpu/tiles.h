@@ -11,6 +11,9 @@ namespace lockstep::comm {
 
 /// to = factor * from. Returns how many results are not finite. The arrays are identical or disjoint.
 std::int64_t scale_tile(const float* from, float* to, float factor, std::int64_t count);
+/// committed = before, and values = factor * gradient + before. It counts likewise.
+std::int64_t add_residual_tile(const float* gradient, float factor, const float* before, float* committed,
+                               float* values, std::int64_t count);
 /// to += from.
 void add_tile(const float* from, float* to, std::int64_t count);
 /// to = left - right.
@@ -28,6 +31,8 @@ struct GroupTiles {
   float in = 1, out = 1;  ///< see Compressor::Units
   float residual_decay = 1;
 
+  /// Returns the gradients that are exactly this tile's values, or null if it needs packing.
+  [[nodiscard]] float* in_place(Range tile) const;
   /// values = in * gradients + residual, or zeros once a value of this step was not finite.
   void pack(Range tile, float* values) const;
   /// residual = values - sent.

@@ -148,6 +148,9 @@ const Kernels cuda_compress_kernels{.commit_or_restore = cuda_commit_or_restore,
                                     .times_left = cuda_times_left,
                                     .orthonormalise = cuda_orthonormalise,
                                     .add_product = cuda_add_product,
-                                    .revive = cuda_revive};
+                                    .revive = cuda_revive,
+                                    .encode_normalised = cuda_encode_normalised,
+                                    .decode_normalised = cuda_decode_normalised,
+                                    .update_squares = cuda_update_squares};
 
 }  // namespace lockstep::comm

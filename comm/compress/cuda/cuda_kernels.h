@@ -35,6 +35,9 @@ void cuda_to_grid(FlatSpan values, Runs runs, FlatSpan steps, Grid grid, std::ui
                   Stream& stream);
 void cuda_from_grid(FlatSpan codes, Runs runs, FlatSpan steps, Grid grid, int ranks, FlatSpan mean,
                     Stream& stream);
+void cuda_encode_normalised(FlatSpan values, NormalisedBlocks blocks, Stream& stream);
+void cuda_decode_normalised(NormalisedBlocks blocks, FlatSpan out, Codec::Into into, Stream& stream);
+void cuda_update_squares(FlatSpan sums, std::uint16_t* squares, std::int32_t age, Stream& stream);
 
 /// Payloads that one call decodes: out = factor * (out, when it adds, + what each decodes to, in order).
 template <class Wire>

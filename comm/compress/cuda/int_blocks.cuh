@@ -31,6 +31,13 @@ struct Seat {
         first(block * kBlock),
         bytes(reinterpret_cast<std::uint8_t*>(stage.of[threadIdx.x / kColumns])) {}
   __device__ __forceinline__ int place(int row) const { return row * kColumns + column; }
+  /// v = this thread's values of x, with zeros from `count` on.
+  template <class T>
+  __device__ __forceinline__ void load(const T* x, std::int64_t count, float (&v)[kRows]) const {
+#pragma unroll
+    for (int row = 0; row < kRows; ++row)
+      v[row] = first + place(row) < count ? to_float(x[first + place(row)]) : 0.0f;
+  }
 };
 
 /// Calls visit(seat, inside) for the blocks of this thread's grid-stride loop over `count` values, whole
@@ -45,15 +52,11 @@ __device__ __forceinline__ void each_seat(std::int64_t count, Visit visit) {
   }
 }
 
-/// The host adds lanes l and l + 8, then l + 4, ...; here all threads do, which changes no sum.
 __device__ __forceinline__ float length(const float (&x)[kRows]) {
   float sum = 0;
 #pragma unroll
   for (int row = 0; row < kRows; ++row) sum += x[row] * x[row];
-#pragma unroll
-  for (int width = kColumns / 2; width > 0; width /= 2)
-    sum += __shfl_xor_sync(kWholeWarp, sum, width, kColumns);
-  return __fsqrt_rn(sum);
+  return __fsqrt_rn(added_columns(sum));
 }
 
 template <int kBits>

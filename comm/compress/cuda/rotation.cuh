@@ -51,6 +51,14 @@ __device__ __forceinline__ void rotate_back(float (&x)[kRows], int column) {
   flip_and_shrink(x, column);
 }
 
+/// The sum over the 16 threads. The host adds lanes l and l + 8, then l + 4, ...; here all threads do.
+__device__ __forceinline__ float added_columns(float sum) {
+#pragma unroll
+  for (int width = kColumns / 2; width > 0; width /= 2)
+    sum += __shfl_xor_sync(kWholeWarp, sum, width, kColumns);
+  return sum;
+}
+
 /// The largest magnitude of a block, which is NaN if a value is.
 __device__ __forceinline__ float largest(const float (&x)[kRows]) {
   std::uint32_t most = 0;

@@ -6,7 +6,7 @@
 
 #include <cuda_fp16.h>
 
-#include "comm/compress/cuda/rotation.cuh"
+#include "comm/compress/cuda/normalised.cuh"
 
 namespace lockstep::comm::gpu::script {
 
@@ -14,7 +14,6 @@ inline constexpr int kBlock = kRows * kColumns;
 inline constexpr int kAlignment = 64;    // pieces start at multiples of this
 inline constexpr int kMostPieces = 128;  // the arguments of a kernel have at most 4 KB
 inline constexpr int kInt8Levels = 127;
-inline constexpr std::uint16_t kInfiniteScale = 0x7f80;
 
 enum class Element : std::int64_t { f32, f16, bf16 };
 
@@ -24,9 +23,11 @@ struct Piece {
   std::int64_t first, count;
 };
 
-/// The argument of both kernels. Each field has 8 bytes, so that Python packs it without padding.
+/// The argument of all kernels. Each field has 8 bytes, so that Python packs it without padding.
 struct Job {
   std::int64_t blocks, levels, rotates;
+  std::uint16_t* squares;  ///< null except in the normalised format, like the next three
+  std::int64_t bits, received_bits, age;
   std::int8_t* payload;  ///< the result of encode, which is that of the values / `divisor`
   std::int64_t divisor;
   std::int8_t* residual;                ///< null without error feedback
@@ -38,9 +39,6 @@ struct Job {
   Piece pieces[kMostPieces];
 };
 
-using Column = float[kRows];  // a thread's values of a block
-
-__device__ __forceinline__ int own_column() { return static_cast<int>(threadIdx.x) % kColumns; }
 __device__ __forceinline__ std::int64_t own_block() {
   return (static_cast<std::int64_t>(blockIdx.x) * blockDim.x + threadIdx.x) / kColumns;
 }
@@ -157,6 +155,40 @@ extern "C" __global__ void lockstep_decode(const __grid_constant__ Job job) {
   if (job.rotates != 0) rotate_back(x, own_column());
 #pragma unroll
   for (float& each : x) each += 0.0f;  // turns -0 into the +0 of the PyTorch operations
+  store_values(job, x);
+}
+
+/// x = the sum of the received payloads of the normalised format, or else the pieces.
+__device__ __forceinline__ void load_normalised(const Job& job, Squares& squares, Column& x) {
+  load_squares(job.squares + own_block() * kBlock, squares);
+  if (job.copies == 0) load_values(job, x);
+  const auto bits = static_cast<int>(job.received_bits);
+  for (std::int64_t copy = 0; copy < job.copies; ++copy) {
+    const auto* const row = reinterpret_cast<const std::uint16_t*>(job.received) +
+                            (copy * job.blocks + own_block()) * (kColumns * bits + 1);
+    decode_column(row, row[kColumns * bits], bits, squares, true, x);
+  }
+}
+
+extern "C" __global__ void lockstep_encode_normalised(const __grid_constant__ Job job) {
+  if (own_block() >= job.blocks) return;
+  Column x{};
+  Squares squares;
+  load_normalised(job, squares, x);
+#pragma unroll
+  for (float& each : x) each *= 1.0f / static_cast<float>(job.divisor);
+  auto* const row = reinterpret_cast<std::uint16_t*>(job.payload) + own_block() * (kColumns * job.bits + 1);
+  const std::uint16_t scale = encode_column(x, squares, static_cast<int>(job.bits), row);
+  if (own_column() == 0) row[kColumns * job.bits] = scale;
+}
+
+/// Also updates the mean squares.
+extern "C" __global__ void lockstep_decode_normalised(const __grid_constant__ Job job) {
+  if (own_block() >= job.blocks) return;
+  Column x{};
+  Squares squares;
+  load_normalised(job, squares, x);
+  update_column(x, squares, static_cast<std::int32_t>(job.age), job.squares + own_block() * kBlock);
   store_values(job, x);
 }
 

@@ -31,22 +31,23 @@ class PlanTranslator {
     Range wire;  ///< the bytes of the entire payload
     std::int64_t blocks = 0;
     std::int64_t offset = 0;
+    std::int64_t code_bytes = 0;  ///< of a block
   };
   /// A cell is a range whose values are the sum of these terms. Without terms, they are in `own`.
   using Terms = std::vector<Term>;
   using Cells = std::vector<std::pair<Range, Terms>>;
 
   void add_round(const Round& round) {
-    if (round.holders.count > 1) encode(array_, round.holders);
+    if (round.holders.count > 1) encode(array_, round.holders, layout_.code_bytes);
     CodedStep exchange;
     for (const RangeTo& send : round.sends) {
-      encode(send.range, {rank_, 1});
+      encode(send.range, {rank_, 1}, code_bytes(send.is_inner));
       exchange.messages.sends.push_back({send.to, joined(send.range).wire});
       made_.sent_bytes += exchange.messages.sends.back().range.count;
     }
     Terms arrived;
     for (const RangeFrom& receive : round.receives) {
-      arrived.push_back(new_payload(receive.range.count));
+      arrived.push_back(new_payload(receive.range.count, code_bytes(receive.is_inner)));
       exchange.messages.receives.push_back({receive.from, arrived.back().wire});
     }
     made_.steps.push_back(std::move(exchange));
@@ -58,11 +59,11 @@ class PlanTranslator {
   }
 
   /// Makes every cell of `range` a single term. The rank itself continues with the rounded values too.
-  void encode(Range range, Range holders) {
+  void encode(Range range, Range holders, std::int64_t bytes) {
     for (const auto& [cell, terms] : cells_in(range)) {
       if (terms.size() == 1) continue;
       if (!terms.empty()) add_sum(Kind::sum, cell, terms);
-      const Term payload = new_payload(cell.count);
+      const Term payload = new_payload(cell.count, bytes);
       made_.steps.push_back(
           {terms.empty() ? Kind::encode_own : Kind::encode_sum, values_of(cell), {payload.wire}, holders});
       assign(cell, {payload});
@@ -92,19 +93,20 @@ class PlanTranslator {
   /// Returns one payload for `range`, whose cells are single terms.
   Term joined(Range range) {
     const Cells cells = cells_in(range);
-    if (const Term& first = cells.front().second.front(); cells.size() == 1 && first.blocks == range.count)
-      return first;
-    Term whole = new_payload(range.count);
+    const Term& first = cells.front().second.front();
+    if (cells.size() == 1 && first.blocks == range.count) return first;
+    Term whole = new_payload(range.count, first.code_bytes);
     assign(range, {whole});
     for (const auto& [cell, terms] : cells)
-      copy_blocks(terms.front(), {whole.wire, whole.blocks, cell.first - range.first}, cell.count);
+      copy_blocks(terms.front(), {whole.wire, whole.blocks, cell.first - range.first, whole.code_bytes},
+                  cell.count);
     return whole;
   }
 
   /// Returns the bytes of a payload with only the first `blocks` of the term, because codecs decode no less.
   Range wire_of(const Term& term, std::int64_t blocks) {
     if (term.blocks == blocks) return term.wire;
-    const Term part = new_payload(blocks);
+    const Term part = new_payload(blocks, term.code_bytes);
     copy_blocks(term, part, blocks);
     return part.wire;
   }
@@ -114,17 +116,20 @@ class PlanTranslator {
       return Range{term.wire.first + kScaleBytes * term.offset, kScaleBytes * blocks};
     };
     const auto codes = [&](const Term& term) {
-      return Range{term.wire.first + scale_bytes(term.blocks) + layout_.code_bytes * term.offset,
-                   layout_.code_bytes * blocks};
+      return Range{term.wire.first + scale_bytes(term.blocks) + term.code_bytes * term.offset,
+                   term.code_bytes * blocks};
     };
     if (layout_.has_scales) made_.steps.push_back({Kind::copy, {}, {scales(from), scales(to)}});
     made_.steps.push_back({Kind::copy, {}, {codes(from), codes(to)}});
   }
 
-  Term new_payload(std::int64_t blocks) {
-    const Range wire{made_.wire_bytes, scale_bytes(blocks) + layout_.code_bytes * blocks};
+  [[nodiscard]] std::int64_t code_bytes(bool is_inner) const {
+    return std::max(layout_.code_bytes, is_inner ? layout_.least_inner_bytes : 0);
+  }
+  Term new_payload(std::int64_t blocks, std::int64_t bytes) {
+    const Range wire{made_.wire_bytes, scale_bytes(blocks) + bytes * blocks};
     made_.wire_bytes += round_up(wire.count, kPayloadStart);
-    return {wire, blocks};
+    return {wire, blocks, 0, bytes};
   }
   [[nodiscard]] std::int64_t scale_bytes(std::int64_t blocks) const {
     return layout_.has_scales ? round_up(kScaleBytes * blocks, kScalePadding) : 0;

@@ -19,6 +19,8 @@ struct PayloadLayout {
   std::int64_t block = 0;       ///< values
   std::int64_t code_bytes = 0;  ///< of a block
   bool has_scales = false;
+  std::int64_t least_inner_bytes =
+      0;  ///< of a block's codes in an inner message (RangeTo), whose link is fast
 };
 
 struct CodedStep {

@@ -2,7 +2,6 @@
 
 #include <vector>
 
-#include "comm/compress/patterns/coded_plan.h"
 #include "comm/compress/payload.h"
 #include "core/vector/vector.h"
 
@@ -44,11 +43,6 @@ class PlannedDense final : public Compressor {
     }
   }
 
-  static Phase phase_of(const CodedStep& step) {
-    if (step.kind == Kind::exchange) return Phase::wire;
-    return step.kind == Kind::encode_own || step.kind == Kind::encode_sum ? Phase::encode : Phase::decode;
-  }
-
   void run(const CodedStep& step, const Turn& turn) {
     const FlatSpan own = turn.values.part(step.values.first, step.values.count);
     const FlatSpan sums = turn.mean.part(step.values.first, step.values.count);
@@ -57,7 +51,8 @@ class PlannedDense final : public Compressor {
     for (const Range& range : step.wires) wires.push_back(wire(range));
     switch (step.kind) {
       case Kind::copy:
-        return copy(wires[0], wires[1], turn.stream);
+      case Kind::exchange:
+        return move_payloads(step, wire_.span, turn.collectives, turn.stream);
       case Kind::add:
         return codec_->decode(wires[0], own, Codec::Into::add, turn.stream);
       case Kind::sum:
@@ -71,8 +66,6 @@ class PlannedDense final : public Compressor {
         // All holders make the same error, which must count once in the sum of the residuals.
         if (feedback()) vector::axpy(1.0F / static_cast<float>(step.holders.count), sums, own, turn.stream);
         return;
-      case Kind::exchange:
-        return exchange_messages(step.messages, turn);
     }
   }
 
@@ -84,16 +77,6 @@ class PlannedDense final : public Compressor {
                    key(turn, purpose, static_cast<int>(step.holders.first)), turn.stream);
   }
 
-  void exchange_messages(const Round& messages, const Turn& turn) {
-    std::vector<Send> sends;
-    std::vector<Recv> receives;
-    sends.reserve(messages.sends.size());
-    receives.reserve(messages.receives.size());
-    for (const RangeTo& each : messages.sends) sends.push_back({each.to, wire(each.range)});
-    for (const RangeFrom& each : messages.receives) receives.push_back({each.from, wire(each.range)});
-    turn.collectives.exchange(sends, receives, turn.stream);
-  }
-
   [[nodiscard]] FlatSpan wire(Range range) const { return wire_.span.part(range.first, range.count); }
 
   std::unique_ptr<Codec> codec_;
@@ -103,6 +86,24 @@ class PlannedDense final : public Compressor {
 };
 
 }  // namespace
+
+Phase phase_of(const CodedStep& step) {
+  using Kind = CodedStep::Kind;
+  if (step.kind == Kind::exchange) return Phase::wire;
+  return step.kind == Kind::encode_own || step.kind == Kind::encode_sum ? Phase::encode : Phase::decode;
+}
+
+void move_payloads(const CodedStep& step, FlatSpan wires, Collectives& collectives, Stream& stream) {
+  const auto wire = [&](Range range) { return wires.part(range.first, range.count); };
+  if (step.kind == CodedStep::Kind::copy) return copy(wire(step.wires[0]), wire(step.wires[1]), stream);
+  std::vector<Send> sends;
+  std::vector<Recv> receives;
+  sends.reserve(step.messages.sends.size());
+  receives.reserve(step.messages.receives.size());
+  for (const RangeTo& each : step.messages.sends) sends.push_back({each.to, wire(each.range)});
+  for (const RangeFrom& each : step.messages.receives) receives.push_back({each.from, wire(each.range)});
+  collectives.exchange(sends, receives, stream);
+}
 
 std::unique_ptr<Compressor> make_planned_dense(const CompressorContext& context, const CodecSpec& spec,
                                                bool feedback, bool plain) {

@@ -16,6 +16,9 @@ FAR_OFF = ("topk", "shared_topk", "random_k", "ef_sign", "sign_vote", "own")
 # The largest squared error of a working exchange, relative to the mean square of a tensor. That of
 # int4 is about 0.04, and error feedback triples it.
 ERROR_BOUNDS = {"none": 0.02, "bf16": 0.02, "fp16": 0.02, "int8": 0.02, "int4": 0.1}
+# The most that the normalised format can add if no running RMS fits. int2 usually has 0.25.
+NORMALISED_BOUNDS = {"int8": 0.2, "int4": 0.4, "int2": 0.8}
+FILL_STEPS = 8  # in which the normalised format sends 8 bits, as in comm/compress/codes.h
 
 
 class CompressionPlan(NamedTuple):
@@ -43,6 +46,25 @@ class CompressionPlan(NamedTuple):
     def exact(self) -> CompressionPlan:
         return self._replace(name="none", rules=())
 
+    @property
+    def normalised(self) -> set[str]:
+        """Returns the compressors in use that take the normalised format."""
+        names = {self.name, *(name for _, name in self.rules)}
+        return {name for name in names if self.on_device.get(name, {}).get("normalise")}
+
+    @property
+    def fill_steps(self) -> int:
+        return FILL_STEPS if self.normalised else 0
+
+    def not_normalised(self) -> CompressionPlan:
+        """Returns the plan for a rule's deltas or FSDP2's reduce-scatter, where int2 is int4."""
+        return self._replace(
+            name=self.name.replace("int2", "int4"),
+            rules=[(pattern, name.replace("int2", "int4")) for pattern, name in self.rules],
+            levels=[name for name in self.levels if name != "int2"],
+            on_device={name: {**each, "normalise": False} for name, each in self.on_device.items()},
+        )
+
     def ruled(self, name: str) -> str | None:
         """Returns the compressor of the first rule that matches. The only wildcards are * and ?."""
         rules = ((pattern.replace("[", "[[]"), each) for pattern, each in self.rules)
@@ -63,8 +85,12 @@ class CompressionPlan(NamedTuple):
         """Returns the largest relative squared error of a compressor's results, and for one
         without such a bound their smallest cosine with the true mean."""
         settings = self.on_device.get(compressor, {})
+        if compressor == "int2" and self.rounds_per_hop:
+            return math.inf, -0.9
         if compressor == "int4" and (self.rounds_per_hop or not settings.get("rotate")):
             return 1, -1
+        if settings.get("normalise"):
+            return NORMALISED_BOUNDS[compressor], -1
         # With error feedback, a step can bring mostly earlier gradients.
         has_feedback = keeps_residuals and settings.get("feedback", compressor != "none")
         bound = ERROR_BOUNDS.get(compressor, math.inf) * (3 if has_feedback else 1)
@@ -77,4 +103,6 @@ class CompressionPlan(NamedTuple):
         )
         if list(self.rules) != list(given.rules):
             settings["compress.rules"] = [f"{pattern}={name}" for pattern, name in self.rules]
+        for name in self._replace(on_device=given.on_device).normalised - self.normalised:
+            settings[f"compress.{name}.normalise"] = False
         return settings

@@ -26,6 +26,11 @@ class LoopLevels(Levels):
             if group.place.rank == 0:
                 print(f"lockstep: {text}", file=sys.stderr, flush=True)
 
+        self.given = setting
+        if period:
+            if "int2" in setting.normalised:
+                say("a rule's deltas take int4 for int2")
+            setting = setting.not_normalised()
         choice = Choice(setting.name, group, -(-setting.exact_steps // max(period, 1)), say)
         audit = Audit(sum_with(group), group.place.size)
         super().__init__(setting, choice, audit, job.audit_findings or Findings(), say, not period)
@@ -36,7 +41,7 @@ class LoopLevels(Levels):
         """Restarts the audit, and returns the settings for a new exchange of these tensors."""
         plan = self.plan
         self.audit.restart(plan if self.audit.ranks > 1 else plan.exact, tensors)
-        chosen = {**settings, **plan.settings_after(self.setting)}
+        chosen = {**settings, **plan.settings_after(self.given)}
         if self.setting.name == "auto" and (plan.name != "none" or self.setting.exact_steps):
             chosen["compress.exact_steps"] = self.choice.exact_steps
         return chosen

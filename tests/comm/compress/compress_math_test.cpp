@@ -157,6 +157,7 @@ TEST(ExactSteps, come_first_and_leave_no_residual) {
   const Gradient gradient = [](int rank, std::int64_t) { return normals(1024, rank, 0); };
   for (const char* name : {"int4", "ef_sign", "topk", "random_k", "powersgd", "sign_vote"}) {
     Lab lab{.compressor = name, .steps = 2, .exact_steps = 2};
+    if (name == std::string("int4")) lab.settings = {{"feedback", "true"}};
     if (name == std::string("powersgd")) lab.settings = {{"rank", "4"}};
     const Result exact = run(lab, 3, gradient);
     EXPECT_LT(relative_error(exact.sum, true_sum(3, gradient)), 1e-6) << name;
@@ -308,10 +309,17 @@ std::pair<CompressorChoice, std::size_t> climb(const std::map<std::string, StepT
 TEST(AutoChoice, climbs_only_while_the_steps_wait) {
   EXPECT_EQ(climb({{"none", {1, 0.04}}}).first.compressor, "none");
   EXPECT_EQ(climb({{"none", {1.1, 0.1}}, {"int8", {1.02, 0.02}}}).first.compressor, "int8");
-  const auto [choice, steps] = climb({{"none", {7, 6}}, {"int8", {2.5, 1.5}}, {"int4", {1.75, 0.75}}});
-  EXPECT_EQ(choice.compressor, "int4");
-  EXPECT_NE(choice.why.find("4.00 times as fast"), std::string::npos) << choice.why;
-  EXPECT_EQ(steps, 9U);  // two steps at each of the expensive levels
+  const auto [choice, steps] =
+      climb({{"none", {7, 6}}, {"int8", {2.5, 1.5}}, {"int4", {1.75, 0.75}}, {"int2", {1.4, 0.4}}});
+  EXPECT_EQ(choice.compressor, "int2");
+  EXPECT_NE(choice.why.find("5.00 times as fast"), std::string::npos) << choice.why;
+  EXPECT_EQ(steps, 11U);  // two steps at each of the expensive levels
+}
+
+TEST(AutoChoice, can_end_at_four_bits) {
+  const std::vector<StepTime> steps{{7, 6}, {7, 6}, {3, 2}, {3, 2}, {2, 1}, {2, 1}};
+  EXPECT_EQ(choose_by_waits(steps).compressor, "int2");
+  EXPECT_EQ(choose_by_waits(steps, true).compressor, "int4");
 }
 
 TEST(AutoChoice, returns_to_the_last_level_that_has_helped) {

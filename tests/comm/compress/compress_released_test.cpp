@@ -22,6 +22,7 @@ struct Case {
   const char* hash;
   float residual_decay = 1;
   MomentumKind momentum = MomentumKind::heavy_ball;
+  const char* resumed_as = nullptr;  ///< other settings from the resume on
 };
 
 constexpr Case kCases[] = {
@@ -31,7 +32,7 @@ constexpr Case kCases[] = {
     {"int8", "07fc9efa61e8528e"},
     {"int8:feedback=true", "921fc085fd96737a", 0.5f},
     {"int8:rounding=stochastic,rotate=true", "c977dc0f18744dc8"},
-    {"int4", "7eec1d216a216e1f"},
+    {"int4:feedback=true", "7eec1d216a216e1f"},
     {"int4:rotate=false,feedback=false", "3fc6b7f2ae05a2e2"},
     {"qsgd", "4b3f2cecb9440f06"},
     {"qsgd:bits=4", "a6266725be5341f1"},
@@ -83,6 +84,9 @@ class ShortRun {
     const auto [name, settings] = part_called(compressors(), each.compressor);
     options_.compression.name = name;
     options_.compression.settings = [part = settings](std::string_view) { return part; };
+    const auto resumed =
+        part_called(compressors(), each.resumed_as ? each.resumed_as : each.compressor).second;
+    resumed_settings_ = [resumed](std::string_view) { return resumed; };
     options_.compression.min_elements = 1;
     // A resumed run of that release names it, and so has no stages on several nodes.
     if (world.local_size() < world.size()) options_.compression.algorithm = schedule_named("two_shot");
@@ -132,12 +136,14 @@ class ShortRun {
   }
   void resume() {
     const StateMap saved = state();
+    options_.compression.settings = resumed_settings_;
     exchange_ = std::make_unique<BucketExchange>(layout_, *collectives_, options_);
     EXPECT_TRUE(exchange_->compression().load(StateReader(saved)));
   }
   void add(std::span<const float> values) { hash_ = hash_floats(values, hash_); }
 
   int rank_;
+  std::function<Options(std::string_view)> resumed_settings_;
   std::int64_t step_ = 0;
   std::uint64_t hash_ = 0;
   SlotLayout layout_ = layout_of_all_sizes();
@@ -157,6 +163,14 @@ std::string hash_on(const std::vector<Topology>& jobs, const Case& each) {
 
 TEST(ReleasedBits, every_compressor_on_2_and_3_ranks) {
   for (const Case& each : kCases) EXPECT_EQ(hash_on({2, 3}, each), each.hash) << each.compressor;
+}
+
+TEST(ReleasedBits, int4_continues_a_state_with_residuals_unless_told_to_normalise) {
+  Case stored = kCases[6];
+  stored.resumed_as = "int4";
+  EXPECT_EQ(hash_on({2, 3}, stored), stored.hash);
+  stored.resumed_as = "int4:normalise=true";
+  EXPECT_NE(hash_on({2, 3}, stored), stored.hash);
 }
 
 TEST(ReleasedBits, do_not_depend_on_the_nodes_of_the_ranks) {

@@ -38,7 +38,7 @@ TEST_P(FollowedAlgorithm, all_ranks_hold_the_same_bits_and_send_what_is_stated) 
 
 TEST_P(FollowedAlgorithm, error_feedback_covers_every_rounding) {
   on_all([](World& world, const std::string& format, const Place& place) {
-    virtual_iterate(world, format, false, place);
+    if (has_feedback(format)) virtual_iterate(world, format, false, place);
   });
 }
 

@@ -3,6 +3,7 @@
 #include <cmath>
 #include <limits>
 
+#include "comm/compress/cpu/normalised_blocks.h"
 #include "tests/comm/cuda/kernel_twins.h"
 
 namespace lockstep::comm::compress_kernels_test {
@@ -26,6 +27,46 @@ TEST_F(GpuKernels, residuals_are_added_and_kept_or_restored) {
       }
     }
   }
+}
+
+/// Three steps of a rank that adds its payload to its own values. The blocks have very different sizes, one
+/// is zero, and in the last step the units of some do not fit.
+Floats normalised_steps(const Site& on, std::int64_t count, int bits, std::int32_t later_age) {
+  const std::int64_t blocks = normalised_shape(bits).blocks(count);
+  const FlatArray squares = on.floats(128 * blocks),
+                  wire = on.floats(normalised_shape(bits).payload(count) / 4);
+  auto* const stored = static_cast<std::uint16_t*>(squares.span.data);
+  const auto [scales, codes] = normalised_shape(bits).places(wire.span.data, count);
+  const NormalisedBlocks all{scales, reinterpret_cast<std::uint16_t*>(codes), bits, stored};
+  Floats found;
+  for (std::uint64_t step = 0; step < 3; ++step) {
+    Floats values = normals(count, step);
+    constexpr float kSizes[] = {1, 1e-20f, 0, 1e20f, 1e-33f};
+    for (std::size_t i = 0; i < values.size(); ++i)
+      values[i] *= kSizes[i / 256 % 5] * (i % 16 == 0 && (step < 2 || i < 2000) ? 1000.0f : 1);
+    const FlatArray x = on.holding(values);
+    on.kernels.encode_normalised(x.span, all, *on.stream);
+    on.kernels.decode_normalised(all, x.span, step == 1 ? Codec::Into::add : Codec::Into::replace,
+                                 *on.stream);
+    const std::int32_t age = step == 0 ? 0 : later_age;
+    if (on.device.kind == DeviceKind::cuda) on.kernels.update_squares(x.span, stored, age, *on.stream);
+    const Floats sums = on.read<float>(x);
+    if (on.device.kind == DeviceKind::cpu)
+      update_squares(sums.data(), count, stored, std::vector<std::uint16_t>(256 * blocks).data(), age);
+    for (const Floats& each : {sums, on.read<float>(wire), on.read<float>(squares)})
+      found.insert(found.end(), each.begin(), each.end());
+  }
+  return found;
+}
+
+TEST_F(GpuKernels, normalised_blocks_have_the_hosts_bits) {
+  for (const int bits : {2, 4, 8}) {
+    for (const std::int64_t count : {0, 1, 257, 5003})
+      expect_same(std::to_string(count) + " values of " + std::to_string(bits) + " bits",
+                  [&](const Site& on) { return normalised_steps(on, count, bits, 20); });
+  }
+  EXPECT_FALSE(
+      same_bits(normalised_steps(Site(Device{}), 257, 2, 20), normalised_steps(Site(kGpu), 257, 2, 21)));
 }
 
 TEST_F(GpuKernels, numbers_that_are_not_finite_are_counted_and_cleared) {

@@ -16,6 +16,10 @@ namespace script = lockstep::comm::gpu::script;
 std::int64_t traffic_of(const script::Job& job) {
   const std::int64_t payloads = job.copies + (job.payload == nullptr ? 0 : 1);
   std::int64_t bytes = payloads * job.blocks * script::row_bytes(job.levels);
+  if (job.squares != nullptr) {
+    const std::int64_t encoded = job.payload == nullptr ? 512 : 32 * job.bits + 2;  // or the new squares
+    bytes = job.blocks * (job.copies * (32 * job.received_bits + 2) + 512 + encoded);
+  }
   if (job.residual != nullptr) bytes += 2 * job.blocks * script::row_bytes(script::kInt8Levels);
   for (std::int64_t i = 0; i < job.piece_count; ++i)
     bytes += job.pieces[i].count * (job.element == script::Element::f32 ? 4 : 2);
@@ -25,6 +29,10 @@ std::int64_t traffic_of(const script::Job& job) {
 }  // namespace
 
 void* script_kernel(std::string_view name) {
+  if (name == "lockstep_encode_normalised")
+    return reinterpret_cast<void*>(&script::lockstep_encode_normalised);
+  if (name == "lockstep_decode_normalised")
+    return reinterpret_cast<void*>(&script::lockstep_decode_normalised);
   if (name == "lockstep_encode") return reinterpret_cast<void*>(&script::lockstep_encode);
   return name == "lockstep_decode" ? reinterpret_cast<void*>(&script::lockstep_decode) : nullptr;
 }

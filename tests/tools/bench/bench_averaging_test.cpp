@@ -66,10 +66,12 @@ TEST(AveragingBench, every_compressor_sends_what_comes_back_at_any_size) {
 }
 
 TEST(AveragingBench, elements_are_judged_where_a_residual_tells_what_was_sent) {
-  const auto rows =
-      rows_of(2, bench_of({"shared_grid", "int4", "bf16", "dgc", "shared_topk:filter=0.5"}, 4096));
+  const auto rows = rows_of(
+      2,
+      bench_of({"shared_grid", "int4:feedback=true", "int2", "bf16", "dgc", "shared_topk:filter=0.5"}, 4096));
   for (const AveragingRow& row : rows) {
-    const bool told = row.compressor == "none" || row.compressor == "shared_grid" || row.compressor == "int4";
+    const bool told =
+        row.compressor == "none" || row.compressor == "shared_grid" || row.compressor == "int4:feedback=true";
     EXPECT_EQ(row.wrong.has_value(), told) << row.compressor;
   }
 }

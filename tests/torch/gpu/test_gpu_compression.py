@@ -82,7 +82,8 @@ def train(scripts, settings, device, ranks):
 def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
     scripts, settings, model, ranks
 ):
-    scripts.write(START, model, TRAIN)
+    fills = settings == INT4 and model == BUCKETS  # eight more steps come first
+    scripts.write(START, model, TRAIN.replace("13,", "21,") if fills else TRAIN)
     expected = train(scripts, settings, "cpu", ranks)
     results = train(scripts, settings, "cuda", ranks)
     # The kernels rotate in another order, so some values round to the next level of int4.

@@ -1,4 +1,4 @@
-"""The fused kernels of a script's int8 and int4. NVRTC compiles them, and the emulated GPU runs
+"""The fused kernels of a script's integer formats. NVRTC compiles them, and the emulated GPU runs
 their source."""
 
 import re
@@ -64,6 +64,19 @@ for each, total in zip(RANKS, sums):
     reduce_scatter(operations, RANKS[each], [whole.to(each).view(size, -1)], [total], 1)
 torch.testing.assert_close(*sums, check_device=False)
 """
+NORMALISED = """
+PLAN = CompressionPlan("int2", {"int2": {"normalise": True}})
+steps = [*range(8), 99, 8]
+expected = means(CPU, steps)[-1]
+everyone = [torch.empty_like(expected) for _ in range(size)]
+dist.all_gather(everyone, expected, RANKS[CPU].group)
+assert all(each.equal(expected) for each in everyone)
+for order in gpu.IMMEDIATE, gpu.DEFERRED:
+    torch.cuda.synchronize()
+    gpu.configure(order=order)
+    assert means(GPU, steps)[-1].equal(expected)
+assert not means(CPU, [20, *steps[1:]])[-1].equal(expected), "the mean squares must matter"
+"""
 COSTS = """
 torch.cuda.synchronize()
 gpu.configure(values=0)
@@ -73,6 +86,9 @@ parameters = sum(map(torch.numel, everything.values()))
 allocated = torch.cuda.memory_allocated()
 torch.cuda.reset_peak_memory_stats()
 exchange = DeviceExchange(PLAN, RANKS[GPU], buckets)
+for _ in range(PLAN.fill_steps):
+    exchange.send(everything, complete=True)
+    torch.cuda.reset_peak_memory_stats()
 before = gpu.counters()
 exchange.send(everything, complete=True)
 counted = gpu.counters(before)
@@ -115,6 +131,16 @@ def test_int4_gives_the_bits_of_the_operations_at_a_low_cost(scripts, nodes):
     print(costs[0])
     # The lower bounds are the residual, the three fused kernels, and fp32 in and out.
     assert 2 < held <= 3 and 3 <= kernels <= 8 and 8 < moved <= 40
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_int2_agrees_with_the_operations_and_costs_less_than_feedback(scripts, nodes):
+    scripts.write(START, NORMALISED, COSTS, 'PLAN = CompressionPlan("int4", {"int4": INT4})', COSTS)
+    log = scripts.run(ranks=2 * nodes)
+    costs = [[*map(float, each)] for each in re.findall(r"costs: ([\d.]+) ([\d.]+)", log)]
+    (held, kernels), (_, most_kernels) = costs[0], costs[-1]
+    print(costs)
+    assert 2 < held <= 2.3 and 3 <= kernels < most_kernels
 
 
 def test_stages_do_not_hang_if_pytorch_issues_the_transfers_one_by_one(scripts):

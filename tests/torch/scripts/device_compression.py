@@ -45,7 +45,7 @@ def gradients(step, dtype=torch.float32, of=rank):
 def average_with(name, on_device, dtype=torch.float32, **settings):
     """The job's own settings apply too."""
     plan = copy.deepcopy(job.options.compression)._replace(name=name)
-    plan.on_device[name].update(settings)
+    plan.on_device[name].update(settings, **({"normalise": False} if settings else {}))
     given = {f"compress.{name}.{key}": str(value).lower() for key, value in settings.items()}
     given = {**job.options.settings, "compress.name": name, **given}
     options = dataclasses.replace(job.options, compression=plan, settings=given)
@@ -118,6 +118,16 @@ def check_error_is_like_the_librarys(name, rotate):
     assert 0.8 < ours / library < 1.3, (name, rotate, ours, library)
 
 
+def check_normalised_error_is_like_the_librarys(name, most):
+    """The last step is after the filling. The library does not round a rank's own part."""
+    errors = []
+    for on_device in True, False:
+        average = average_with(name, on_device)
+        results = [result_of(average, step) for step in range(STEPS + 3)]
+        errors.append((results[-1] - exact(STEPS + 2)).norm() / exact(STEPS + 2).norm())
+    assert 0.9 < errors[0] / errors[1] < 1.3 and most / 3 < errors[0] < most, (name, errors)
+
+
 def check_matrices_of_lower_rank_are_exact():
     average = average_with("powersgd", True, rank=4, feedback=False)
     for scale in 1, 1e-9, 1e9, 0, 1:
@@ -149,4 +159,6 @@ check_feedback_loses_nothing("int8", 0.03)
 check_feedback_loses_nothing("int4", 0.03)
 for name, rotate in ("int4", True), ("int4", False), ("int8", True):
     check_error_is_like_the_librarys(name, rotate)
+check_normalised_error_is_like_the_librarys("int4", 0.3)
+check_normalised_error_is_like_the_librarys("int2", 0.6)
 print("compared")

@@ -1,4 +1,4 @@
-"""Compares the fused kernels of int8 and int4 with the PyTorch operations, on one GPU.
+"""Compares the fused kernels of the integer formats with the PyTorch operations, on one GPU.
 
     PYTHONPATH=python python3 tests/torch/scripts/fused_kernels.py
 
@@ -18,6 +18,7 @@ from lockstep._base.compression_plan import CompressionPlan
 from lockstep._run.compression import kernels as device_kernels
 from lockstep._run.compression.device_exchange import DeviceExchange
 from lockstep._run.compression.encoding import BLOCK, Operations, Padded, Residual
+from lockstep._run.compression.normalised import Squares
 from lockstep._run.compression.ranks import Ranks
 
 GPU, CPU = torch.device("cuda", 0), torch.device("cpu")
@@ -75,8 +76,41 @@ def check_any_values_decode_to_the_same_bits(kernels, operations):
     assert (difference <= 0.05 * blocks[:6].double().norm(dim=1)).all()
 
 
+def normalised_step(operations, gradients, squares, bits, age):
+    """Returns the mean of three ranks' gradients, and the new mean squares."""
+    state = Squares(squares.to(gradients.device, copy=True), bits, age)
+    ranks = [Padded([each.clone()], [len(squares) * BLOCK]) for each in gradients]
+    rows = torch.cat([operations.encode(each, state._replace(bits=max(bits, 4))) for each in ranks])
+    operations.decode(operations.encode_sum(rows, 3, 3, state), 1, ranks[0], state)
+    return ranks[0].tensors[0].cpu(), state.rows.cpu()
+
+
+def check_normalised_blocks_have_the_same_bits(kernels, operations, bits):
+    """The last two blocks are not finite. In the last step, the units of the first do not fit."""
+    sizes = torch.tensor([1, 1e-20, 1e20, 0, 1e-42, 1, 1, 1]).repeat_interleave(BLOCK)[:-77]
+    uneven = torch.where(torch.arange(len(sizes)) % 15 == 0, 1000 * sizes, sizes)
+    squares = torch.zeros(8, BLOCK, dtype=torch.int16)
+    for age in 0, 1, 9, 50:
+        gradients = torch.randn(3, len(sizes)) * uneven
+        gradients[1, 6 * BLOCK], gradients[2, 7 * BLOCK + 1] = math.nan, math.inf
+        if age == 50:
+            gradients[:, :BLOCK] = torch.randn(3, BLOCK)
+        _, older = normalised_step(operations, gradients, squares, bits, age + 1)
+        *others, (expected, squares) = (
+            normalised_step(each, gradients.to(device), squares, bits, age)
+            for each, device in ((kernels, GPU), (operations, GPU), (operations, CPU))
+        )
+        for mean, state in others:
+            assert mean.view(torch.int32)[: 6 * BLOCK].equal(
+                expected.view(torch.int32)[: 6 * BLOCK]
+            )
+            assert state.equal(squares) and not mean[6 * BLOCK :].isfinite().any()
+        assert squares.equal(older) == (age == 50), "a young state must depend on its age"
+        assert squares.view(torch.bfloat16).isfinite().all() and not squares[6:].any()
+
+
 class Alone(Ranks):
-    """The first of several ranks, whose collectives take no time and give meaningless values."""
+    """The first of several ranks, whose collectives are local and give meaningless values."""
 
     def __init__(self):
         self.rank, self.size, self.per_node = 0, 4, 4
@@ -85,10 +119,10 @@ class Alone(Ranks):
         return rows
 
     def all_gather(self, rows):
-        return rows.new_empty(self.size * len(rows), rows.shape[1])
+        return rows.repeat(self.size, 1)
 
 
-def time_exchange(name, label):
+def time_exchange(name, settings, label):
     """Prints the cost of a step for the matrices of 12 layers of GPT-2, one layer per bucket."""
     shapes = (2304, 768), (768, 768), (3072, 768), (768, 3072)
     buckets = [
@@ -96,13 +130,12 @@ def time_exchange(name, label):
         for layer in range(12)
     ]
     gradients = {key: each for bucket in buckets for key, each in bucket.items()}
-    settings = {"rotate": name == "int4", "feedback": name == "int4"}
     plan = CompressionPlan(name, {name: settings})
     before = torch.cuda.memory_allocated()
     torch.cuda.reset_peak_memory_stats()
     exchange = DeviceExchange(plan, Alone(), buckets)
     gpu_ms, host_ms = [], []
-    for _ in range(12):
+    for _ in range(20):
         for each in gradients.values():
             each.normal_()
         torch.cuda._sleep(10**8)  # the host gets ahead, so the events time only the GPU
@@ -114,9 +147,9 @@ def time_exchange(name, label):
         end.record()
         end.synchronize()
         gpu_ms.append(start.elapsed_time(end))
-    count, gpu_ms = sum(map(torch.numel, gradients.values())), gpu_ms[3:]
+    count, gpu_ms = sum(map(torch.numel, gradients.values())), gpu_ms[11:]
     print(
-        f"{name} as {label}, {count / 1e6:.0f} million parameters, without NCCL: GPU "
+        f"{name} {settings} as {label}, {count / 1e6:.0f} million parameters, without NCCL: GPU "
         f"{statistics.median(gpu_ms):.2f} ms ({min(gpu_ms):.2f} to {max(gpu_ms):.2f}), host "
         f"{statistics.median(host_ms):.2f} ms, peak "
         f"{(torch.cuda.max_memory_allocated() - before) / count:.2f} bytes per parameter"
@@ -124,11 +157,13 @@ def time_exchange(name, label):
 
 
 def time_exchanges():
-    for name in "int4", "int8":
-        time_exchange(name, "kernels")
+    formats = [(name, {"normalise": True}) for name in ("int2", "int4")]
+    formats += [("int4", {"rotate": True, "feedback": True}), ("int8", {"feedback": False})]
+    for name, settings in formats:
+        time_exchange(name, settings, "kernels")
     with mock.patch.object(device_kernels, "fastest", lambda *key: (Operations(*key[:2]), [])):
-        for name in "int4", "int8":
-            time_exchange(name, "operations")
+        for name, settings in formats:
+            time_exchange(name, settings, "operations")
 
 
 if __name__ == "__main__":
@@ -140,6 +175,8 @@ if __name__ == "__main__":
         layouts = LAYOUTS if (name, rotates) == FORMATS[0] else LAYOUTS[:1]
         check_integers_give_the_same_bits(kernels, operations, layouts)
         check_any_values_decode_to_the_same_bits(kernels, operations)
+    for bits in 2, 4, 8:
+        check_normalised_blocks_have_the_same_bits(kernels, operations, bits)
     print("the kernels agree with the operations")
     if "SIMULATED_GPU_BUILD" not in os.environ:
         time_exchanges()

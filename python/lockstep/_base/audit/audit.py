@@ -54,7 +54,8 @@ class Audit:
         """Begins with other compressors for these tensors, and drops the unfinished audits."""
         self.plan = plan
         self.compressors = {name: plan.compressor_of(name, each) for name, each in tensors.items()}
-        self.in_a_row = IN_A_ROW  # the next steps that are all audited
+        self.in_a_row = IN_A_ROW + plan.fill_steps  # the next steps that are all audited
+        self.filled = self.steps + plan.fill_steps  # earlier errors are smaller than the format's
         self.sample: Sample | None = None
         self.pending: collections.deque[Sample] = collections.deque()
         self.strikes: dict[str, tuple[int, float]] = {}  # with the last squared error
@@ -93,6 +94,8 @@ class Audit:
             self.pending.append(sample)
             self.in_a_row -= 1
         self.steps += 1
+        if self.steps == self.filled:
+            self._new_window()
         for each in self.pending:
             if each is not sample:
                 each.fetch()

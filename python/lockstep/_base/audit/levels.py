@@ -69,6 +69,7 @@ class Levels:
         that takes the results as gradients, so the deltas of a rule get only the first check."""
         self.setting, self.choice, self.audit = setting, choice, audit
         self.findings, self.say, self.feeds_optimizer = findings, say, feeds_optimizer
+        choice.ends_at_int4 = "int2" not in setting.levels
         self.limits: dict[str, str] = {}  # the coarsest level that `auto` may use, by tensor
         self.cure: list[tuple[str, str]] = []  # the rules that the log has proposed
         self.is_off = self.is_captured = False
@@ -111,6 +112,12 @@ class Levels:
             self.turn_off(f"{self.audit.failure}; training continues uncompressed")
         elif shares and self.feeds_optimizer:
             self._limit(shares)
+        if self.plan != before:  # a new exchange sends more bytes at first
+            self.choice.untimed = max(self.choice.untimed, self.plan.fill_steps)
+        if before.name != self.choice.name == "int4" and not self.choice.is_final:
+            # Muon amplifies the noise of two bits, which the error share does not show.
+            uses_muon = any("muon" in type(each).__name__.lower() for each in _optimizers())
+            self.choice.ends_at_int4 |= any(self.choice.group.allgather_object(uses_muon))
         return self.plan != before
 
     def _limit(self, shares: Mapping[str, Share]) -> None:
@@ -159,6 +166,11 @@ def _harm(shares: Mapping[str, Share]) -> str:
     return f"{listing(shares)}: {harm}"
 
 
+def _optimizers() -> list[torch.optim.Optimizer]:
+    """Returns all optimizers. That is rare, so it is not worth following them all along."""
+    return [each for each in gc.get_objects() if issubclass(type(each), torch.optim.Optimizer)]
+
+
 def make_replicas_equal(
     group: Group,
     parameters: Mapping[str, torch.Tensor],
@@ -168,11 +180,8 @@ def make_replicas_equal(
     """Collective. Gives all ranks the parameters, gradients and optimizer state of the first one
     with the most `steps`. Under join(), the others may be out of date."""
     found = {**parameters, **{f"{name} gradient": each for name, each in gradients.items()}}
-    # This happens at most once per model, so it is not worth following the optimizers all along.
-    for optimizer in gc.get_objects():
-        for name, each in (
-            parameters.items() if issubclass(type(optimizer), torch.optim.Optimizer) else ()
-        ):
+    for optimizer in _optimizers():
+        for name, each in parameters.items():
             state = vars(optimizer).get("state", {}).get(each, {})
             found.update({f"{name} {key}": value for key, value in state.items()})
     tensors = {name: each.data for name, each in found.items() if isinstance(each, torch.Tensor)}

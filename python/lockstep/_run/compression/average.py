@@ -61,6 +61,10 @@ class Average:
         self.context, self.owner, self.scatters = context, weakref.ref(owner), scatters
         self.members = members = dist.get_process_group_ranks(process_group)
         nodes, setting = context.nodes(), context.options.compression
+        if period or scatters:
+            if "int2" in setting.normalised:
+                context.note_once("a rule's deltas and FSDP2's reduce-scatter take int4 for int2")
+            setting = setting.not_normalised()
         self.ranks = ranks = Ranks(process_group, [nodes[each] for each in members])
         settings = {**PATIENT, **for_library(context.options.settings)}
         self.group = context.groups.connect(members, settings, name="compression")
@@ -110,7 +114,7 @@ class Average:
         others = (each for each in self.context.averages if each.ranks.group is self.ranks.group)
         if any(each.ranks.connected for each in others):
             return
-        if names & {"int8", "int4"} and "nccl" in dist.get_backend_config(self.ranks.group):
+        if names & {"int8", "int4", "int2"} and "nccl" in dist.get_backend_config(self.ranks.group):
             lack = self.ranks.lack_of_shared_memory() if torch.cuda.is_initialized() else ""
             if reason := max(self.group.allgather_object(lack)):
                 self.levels.turn_off(reason)
@@ -128,8 +132,13 @@ class Average:
     def begin(self, tensors: Tensors) -> None:
         """Restarts the audit and the count of bytes, for these tensors with the current plan."""
         self.audit.restart(self.plan, tensors)
-        self.steps = self.exact_bytes = 0
-        self.ranks.sent = self.ranks.sent_off_node = 0
+        self.steps = 0
+        self._restart_count()
+
+    def _restart_count(self) -> None:
+        self.ranks.sent = self.ranks.sent_off_node = self.exact_bytes = 0
+        if isinstance(self.exchange, LibraryExchange):
+            self.ranks.sent = -self.exchange.bytes_sent()
 
     def create(self, buckets: Sequence[Tensors]) -> None:
         """Collective. Creates or replaces the exchange. The gradients are in the order in which
@@ -192,7 +201,7 @@ class Average:
             if detour := exchange.exchange.host_detour():
                 context.warn_once(
                     f"{label or 'the exchange'} {detour}. With an NCCL process group, bf16, fp16, "
-                    "powersgd, and int8 and int4 without stochastic rounding, stay on the GPU"
+                    "powersgd, and the integers without stochastic rounding, stay on the GPU"
                 )
             for text in self.plan.pattern_notes:
                 context.warn_once(text)
@@ -237,7 +246,13 @@ class Average:
         if self.plan != before:
             self._free()
             self.begin({})
-        elif self.choice.is_final and self.steps >= MEASURED_STEPS and not self.reported:
+        elif self.steps == self.plan.fill_steps:
+            self._restart_count()
+        elif (
+            self.choice.is_final
+            and self.steps >= self.plan.fill_steps + MEASURED_STEPS
+            and not self.reported
+        ):
             self.report()
         return self.plan != before
 
@@ -263,7 +278,9 @@ class Average:
     def share(self) -> float:
         """Returns the share of the uncompressed bytes that the current exchange has sent, or 0."""
         exchange, (exact, _) = self.exchange, self.ranks.scatter_bytes(self.exact_bytes)
-        sent = exchange.bytes_sent() if isinstance(exchange, LibraryExchange) else self.ranks.sent
+        sent = self.ranks.sent + (
+            exchange.bytes_sent() if isinstance(exchange, LibraryExchange) else 0
+        )
         return sent / exact if exact else 0
 
     def report(self) -> None:

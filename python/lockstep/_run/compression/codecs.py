@@ -14,8 +14,11 @@ from typing import Any
 
 import torch
 
+from ..._base.compression_plan import FILL_STEPS
+from ..._base.stepping import is_capturing
 from . import kernels
-from .encoding import BLOCK, HALVES, Feedback, Padded, Residual
+from .encoding import BLOCK, HALVES, Padded, Residual, State
+from .normalised import MEMORY_STEPS, Squares
 from .ranks import Ranks
 
 Tensors = Mapping[str, torch.Tensor]
@@ -100,7 +103,7 @@ class TwoShot(Codec):
         values = sum(self.sizes.values())
         blocks = ranks.size * share_size(math.ceil(values / ranks.size)) // BLOCK
         self.sizes[next(reversed(self.sizes))] += blocks * BLOCK - values
-        self.residuals: list[Feedback] = [None] * (1 + len(self.stages))  # per encoding
+        self.states: list[State] = [None] * (1 + len(self.stages))  # per encoding
         if not settings["feedback"]:
             return
         self.roles = torch.arange(2, device=self.empty.device)
@@ -108,24 +111,46 @@ class TwoShot(Codec):
         rows = self.roles.new_zeros(blocks, 2, row_bytes, dtype=torch.int8)
         self.state = [rows, self.roles]
         kept, new = self.roles.split(1)
-        self.residuals = [Residual(rows, kept, new)]
+        self.states = [Residual(rows, kept, new)]
         for peers in self.stages:
             rows = rows.chunk(len(peers))[peers.index(ranks.rank)]
-            self.residuals.append(Residual(rows, new, new))
+            self.states.append(Residual(rows, new, new))
 
     def _average(self, values: Padded) -> torch.Tensor:
-        payload = self.operations.encode(values, self.residuals[0])
-        for peers, residual in zip(self.stages, self.residuals[1:]):
+        payload = self.operations.encode(values, self.states[0])
+        for peers, state in zip(self.stages, self.states[1:]):
             divisor = self.ranks.size if peers is self.stages[-1] else 1
             received = self.ranks.all_to_all(payload, peers)
-            payload = self.operations.encode_sum(received, len(peers), divisor, residual)
+            payload = self.operations.encode_sum(received, len(peers), divisor, state)
         payload = self.ranks.all_gather(payload)
-        self.operations.decode(payload, 1, values)
+        self.operations.decode(payload, 1, values, self.states[0])
         return self.operations.extents(payload)
 
     def end_step(self, is_finite: torch.Tensor) -> None:
         if self.state:
             self.roles.bitwise_xor_(is_finite)
+
+
+class Normalised(TwoShot):
+    """TwoShot in the normalised format, whose running mean squares replace the residual."""
+
+    def __init__(self, ranks: Ranks, tensors: Tensors, bits: int) -> None:
+        super().__init__(ranks, tensors, "int4", {"rotate": True, "feedback": False})
+        self.bits, self.age = bits, 0
+        blocks = sum(self.sizes.values()) // BLOCK
+        self.squares = [self.empty.new_zeros(blocks, BLOCK, dtype=torch.int16)]  # per encoding
+        for peers in self.stages:
+            self.squares.append(self.squares[-1].chunk(len(peers))[peers.index(ranks.rank)])
+
+    def _average(self, values: Padded) -> torch.Tensor:
+        # A CUDA graph would repeat the filling for ever.
+        age = MEMORY_STEPS if is_capturing() else self.age
+        self.age = min(age + 1, MEMORY_STEPS)
+        bits = [8 if age < FILL_STEPS else self.bits] * len(self.squares)
+        if len(self.stages) > 1:  # the first one stays within a node
+            bits[0] = max(bits[0], 4)
+        self.states = [Squares(*each, age) for each in zip(self.squares, bits)]
+        return super()._average(values)
 
 
 def matrix_shape(tensor: torch.Tensor) -> tuple[int, int]:
@@ -232,4 +257,6 @@ def make_codec(name: str, settings: Mapping[str, Any], ranks: Ranks, tensors: Te
         # Without error feedback, a plain all-reduce suffices. It would not reveal its rounding
         # errors.
         return Codec(ranks, tensors, HALVES[name])
+    if settings.get("normalise"):
+        return Normalised(ranks, tensors, int(name.removeprefix("int")))
     return TwoShot(ranks, tensors, name, settings)

@@ -1,4 +1,4 @@
-"""The payloads of bf16, fp16, int8 and int4, computed by PyTorch operations.
+"""The payloads of bf16, fp16 and the integers, computed by PyTorch operations.
 
 A block is 256 values that share a scale, and a row of a payload encodes one block. For int8 and
 int4, the kernels of kernels.py compute the same bits with far less memory traffic.
@@ -6,20 +6,21 @@ int4, the kernels of kernels.py compute the same bits with far less memory traff
 
 from __future__ import annotations
 
-import functools
 import math
 from collections.abc import Sequence
-from typing import NamedTuple, Optional
+from typing import NamedTuple, Union
 
 import torch
 from torch import Tensor
 
 from ..._base import torch_private
+from . import normalised
+from .normalised import Squares
+from .rotation import BLOCK as BLOCK
+from .rotation import SIDE, rotation
 
 HALVES = {"bf16": torch.bfloat16, "fp16": torch.float16}
 LEVELS = {"int8": 127, "int4": 7}
-SIDE = 16  # the rotation treats a block as a square
-BLOCK = SIDE * SIDE
 SMALLEST_SCALE = 1e-35  # as in comm/compress/codes.h
 
 
@@ -63,23 +64,7 @@ class Residual(NamedTuple):
     target: Tensor  # [1]: the row that it overwrites with its error
 
 
-Feedback = Optional[Residual]
-
-
-@functools.lru_cache(maxsize=None)
-def _rotation(device: torch.device) -> Tensor:
-    """Returns SIDE times the matrix of comm/compress/cpu/hadamard.h. Its entries are 1 and -1."""
-    signs = []
-    for place in range(BLOCK):  # with_random_sign() of comm/compress/codes.h
-        bits = (place * 0x9E3779B9 ^ 0x5BD1E995) % 2**32
-        bits = (bits ^ bits >> 16) * 0x7FEB352D % 2**32
-        bits = (bits ^ bits >> 15) * 0x846CA68B % 2**32
-        signs.append(-1 if bits >> 31 else 1)
-    signed = [[(-1) ** bin(row & col).count("1") for col in range(SIDE)] for row in range(SIDE)]
-    hadamard = torch.tensor(signed, device="cpu")
-    squares = hadamard @ torch.tensor(signs, device="cpu").diag().view(BLOCK, SIDE, SIDE)
-    turned = torch.stack([squares[:, row].roll(-row, 1) for row in range(SIDE)], 1)
-    return (hadamard @ turned).reshape(BLOCK, BLOCK).to(device, torch.float32)
+State = Union[Residual, Squares, None]  # mean squares select the normalised format
 
 
 class Operations:
@@ -100,20 +85,29 @@ class Operations:
         """Returns the format in which this format's rounding errors are stored."""
         return Operations("bf16" if self.half else "int8")
 
-    def encode(self, values: Padded, residual: Feedback) -> Tensor:
-        """Returns the payload of the rotated values, and updates the residual."""
+    def encode(self, values: Padded, state: State) -> Tensor:
+        """Returns the payload of the rotated values, and updates a residual."""
         blocks = values.flat().float().view(-1, BLOCK)
+        if isinstance(state, Squares):
+            return normalised.encode(blocks, state)
         if self.rotates:
-            blocks = (blocks @ _rotation(blocks.device)).div_(SIDE)
-        return self._feed_back(blocks, 1, residual)
+            blocks = (blocks @ rotation(blocks.device)).div_(SIDE)
+        return self._feed_back(blocks, 1, state)
 
-    def encode_sum(self, rows: Tensor, copies: int, divisor: int, residual: Feedback) -> Tensor:
-        """Returns the payload of the sum of `copies` payloads / `divisor`; updates the residual."""
-        return self._feed_back(self._blocks(rows, copies), divisor, residual)
+    def encode_sum(self, rows: Tensor, copies: int, divisor: int, state: State) -> Tensor:
+        """Returns the payload of the sum of `copies` payloads / `divisor`; updates a residual."""
+        if isinstance(state, Squares):
+            blocks = normalised.decode(rows, state).mul_(1 / divisor)
+            return normalised.encode(blocks, state)
+        return self._feed_back(self._blocks(rows, copies), divisor, state)
 
-    def decode(self, received: Tensor, copies: int, values: Padded) -> None:
-        """Writes the sum of `copies` payloads, rotated back, into `values`. One payload gives the
-        same bits on every device."""
+    def decode(self, received: Tensor, copies: int, values: Padded, state: State = None) -> None:
+        """Writes the sum of `copies` payloads, rotated back, into `values`, and updates mean
+        squares. One payload gives the same bits on every device."""
+        if isinstance(state, Squares):
+            blocks = normalised.decode(received, state)
+            normalised.update(blocks, state)
+            return values.assign(blocks.view(-1))
         # Adding zero turns -0 into +0, so that no implementation differs in that bit.
         values.assign(self._blocks(received, copies, self.rotates).add_(0.0).view(-1))
 
@@ -121,7 +115,7 @@ class Operations:
         """Returns a view of a payload that is finite only if the payload's values are."""
         return payload.view(self.half) if self.half else payload.view(torch.bfloat16)[:, -1:]
 
-    def _feed_back(self, blocks: Tensor, divisor: int, residual: Feedback) -> Tensor:
+    def _feed_back(self, blocks: Tensor, divisor: int, residual: Residual | None) -> Tensor:
         stored = self.of_residual()
         if residual is not None:
             blocks.add_(stored._blocks(residual.rows.index_select(1, residual.source)[:, 0]))
@@ -158,7 +152,7 @@ class Operations:
         """
         if copies > 1:
             total = self._blocks(payload).view(copies, -1, BLOCK).sum(0)
-            return (total @ _rotation(total.device).T).div_(SIDE) if rotates else total
+            return (total @ rotation(total.device).T).div_(SIDE) if rotates else total
         if self.half:
             return payload.view(self.half).float()
         codes = payload[:, : self.code_bytes].float()
@@ -166,5 +160,5 @@ class Operations:
             upper = codes.div(16).round_()
             codes = torch.cat([codes.sub_(upper, alpha=16), upper], 1)
         if rotates:
-            codes = (codes @ _rotation(codes.device).T).div_(SIDE)
+            codes = (codes @ rotation(codes.device).T).div_(SIDE)
         return codes.mul_(self.extents(payload).float())

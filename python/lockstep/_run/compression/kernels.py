@@ -1,4 +1,4 @@
-"""Runs int8 and int4 as the fused kernels of comm/compress/cuda/script_kernels.cuh.
+"""Runs the integer formats as the fused kernels of comm/compress/cuda/script_kernels.cuh.
 
 The NVRTC library that comes with PyTorch compiles them for the GPU at hand, and the driver launches
 them on PyTorch's current stream. So they need neither a CUDA build of Lockstep nor a compiler.
@@ -19,7 +19,9 @@ import torch
 from torch import Tensor
 
 from ..._base import torch_private
-from .encoding import BLOCK, SIDE, Feedback, Operations, Padded, Residual
+from .encoding import BLOCK, Operations, Padded, Residual, State
+from .normalised import Squares
+from .rotation import SIDE
 
 SOURCE = "comm/compress/cuda/script_kernels.cuh"
 PRELUDE = "comm/compress/cuda/nvrtc_prelude.h"
@@ -28,7 +30,7 @@ OPTIONS = ("-std=c++17", "-default-device", "-fmad=false")  # PyTorch rounds eac
 # These mirror Element, kMostPieces and Job in SOURCE.
 ELEMENTS = {torch.float32: 0, torch.float16: 1, torch.bfloat16: 2}
 MOST_PIECES = 128
-JOB_BYTES = 8 * (12 + 3 * MOST_PIECES)
+JOB_BYTES = 8 * (16 + 3 * MOST_PIECES)
 THREADS = 256  # per thread block
 
 
@@ -90,7 +92,8 @@ def _load(device: torch.device) -> dict[str, ctypes.c_void_p]:
         code = compile_kernels(nvrtc, f"sm_{major}{minor}")
     except OSError:  # NVRTC may be older than the GPU, which also runs the code of its family
         code = compile_kernels(nvrtc, f"sm_{major}0")
-    module, kernels = ctypes.c_void_p(), {"encode": ctypes.c_void_p(), "decode": ctypes.c_void_p()}
+    names = "encode", "decode", "encode_normalised", "decode_normalised"
+    module, kernels = ctypes.c_void_p(), {name: ctypes.c_void_p() for name in names}
     torch.cuda.current_stream(device).query()  # makes the GPU's context current
     _call("cuModuleLoadData", ctypes.byref(module), code)
     for name, kernel in kernels.items():
@@ -118,31 +121,58 @@ class Kernels(Operations):
         self.device = device
         self.kernels = _load(device)
 
-    def encode(self, values: Padded, residual: Feedback) -> Tensor:
+    def encode(self, values: Padded, state: State) -> Tensor:
         if not (pieces := _pieces(values)):
-            return self.encode(Padded([values.flat().float()], [sum(values.sizes)]), residual)
-        return self._encode(sum(values.sizes) // BLOCK, 1, residual, [0, 0, *pieces])
+            return self.encode(Padded([values.flat().float()], [sum(values.sizes)]), state)
+        return self._encode(sum(values.sizes) // BLOCK, 1, state, None, [0, *pieces])
 
-    def encode_sum(self, rows: Tensor, copies: int, divisor: int, residual: Feedback) -> Tensor:
-        return self._encode(len(rows) // copies, divisor, residual, [rows.data_ptr(), copies])
+    def encode_sum(self, rows: Tensor, copies: int, divisor: int, state: State) -> Tensor:
+        return self._encode(len(rows) // copies, divisor, state, rows, [copies])
 
-    def decode(self, received: Tensor, copies: int, values: Padded) -> None:
+    def decode(self, received: Tensor, copies: int, values: Padded, state: State = None) -> None:
         if not (pieces := _pieces(values)):
             flat = received.new_empty(sum(values.sizes), dtype=torch.float32)
-            self.decode(received, copies, Padded([flat], [len(flat)]))
+            self.decode(received, copies, Padded([flat], [len(flat)]), state)
             return values.assign(flat)
-        fields = [*[0] * 5, received.data_ptr(), copies, *pieces]  # only encode uses the first five
-        self._launch("decode", len(received) // copies, fields)
+        self._launch("decode", len(received) // copies, [0, 0], state, received, [copies, *pieces])
 
-    def _encode(self, blocks: int, divisor: int, residual: Feedback, inputs: list[int]) -> Tensor:
-        payload = torch.empty(blocks, self.row_bytes, dtype=torch.int8, device=self.device)
-        feedback = [0, 0, 0] if residual is None else [each.data_ptr() for each in residual]
-        self._launch("encode", blocks, [payload.data_ptr(), divisor, *feedback, *inputs])
+    def _encode(
+        self, blocks: int, divisor: int, state: State, rows: Tensor | None, inputs: list[int]
+    ) -> Tensor:
+        row_bytes = 32 * state.bits + 2 if isinstance(state, Squares) else self.row_bytes
+        payload = torch.empty(blocks, row_bytes, dtype=torch.int8, device=self.device)
+        self._launch("encode", blocks, [payload.data_ptr(), divisor], state, rows, inputs)
         return payload
 
-    def _launch(self, name: str, blocks: int, fields: list[int]) -> None:
-        """Enqueues a kernel. `fields` are those of Job from `payload` on; missing ones are 0."""
-        job = array.array("q", [blocks, self.levels, self.rotates, *fields]).tobytes()
+    def _launch(
+        self,
+        name: str,
+        blocks: int,
+        outputs: list[int],
+        state: State,
+        rows: Tensor | None,
+        inputs: list[int],
+    ) -> None:
+        """Enqueues a kernel. `inputs` are the fields of Job from `copies` on, or fewer."""
+        address, bits = (0, 0) if rows is None else (rows.data_ptr(), rows.shape[1] // 32)
+        residual = [each.data_ptr() for each in state] if isinstance(state, Residual) else [0] * 3
+        squares = [0] * 4
+        if isinstance(state, Squares):
+            name, squares = (
+                f"{name}_normalised",
+                [state.rows.data_ptr(), state.bits, bits, state.age],
+            )
+        fields = [
+            blocks,
+            self.levels,
+            self.rotates,
+            *squares,
+            *outputs,
+            *residual,
+            address,
+            *inputs,
+        ]
+        job = array.array("q", fields).tobytes()
         arguments = (ctypes.c_char_p * 1)(job.ljust(JOB_BYTES, b"\0"))
         stream = ctypes.c_void_p(torch.cuda.current_stream(self.device).cuda_stream)
         shape = math.ceil(blocks * SIDE / THREADS), 1, 1, THREADS, 1, 1
@@ -161,6 +191,12 @@ def _sample_results(operations: Operations, device: torch.device) -> Tensor:
         mean = operations.encode_sum(payload, 2, 3, Residual(rows[:3], second, first))
         operations.decode(payload, 1, values)
         results += [each.view(torch.int8).view(-1) for each in (payload, mean, rows, sample)]
+    squares = torch.zeros(6, BLOCK, dtype=torch.int16, device=device)
+    values = Padded([sample[:300].float(), sample[300:].float()], values.sizes)
+    for bits, age in (8, 0), (2, 20):
+        payload = operations.encode(values, Squares(squares, bits, age))
+        operations.decode(payload, 1, values, Squares(squares, bits, age))
+    results += [each.view(torch.int8).view(-1) for each in (payload, squares, *values.tensors)]
     return torch.cat(results)
 
 

@@ -2,6 +2,7 @@
 // host's bits. With a GPU a rank messages go by NCCL; ranks that share one go through the host.
 #include <cmath>
 
+#include "comm/compress/codes.h"
 #include "comm/device_transport.h"
 #include "tests/comm/cuda/twins.h"
 #include "tests/support/compress/compress_rig.h"
@@ -135,7 +136,7 @@ TEST_P(GpuCompressor, follows_every_algorithm_with_the_hosts_bits) {
     place_.names_schedule = true;
     Rig host(world(), GetParam(), {.place = {.schedule = algorithm, .names_schedule = true}});
     Rig gpu(world(), GetParam(), {.place = place_});
-    for (std::int64_t step = 0; step < 3; ++step) {
+    for (std::int64_t step = kFillSteps - 1; step < kFillSteps + 2; ++step) {
       host.step(step, 0.3F);
       gpu.step(step, 0.3F);
       EXPECT_TRUE(same_bits(copy_of(host.sums()), copy_of(gpu.sums()))) << algorithm << ", step " << step;
