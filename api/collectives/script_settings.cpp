@@ -67,10 +67,9 @@ extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks
 
 /// For the Python package: comm::choose_by_waits() as a JSON object.
 extern "C" int lockstep_private_choose_compressor(const comm::StepTime* steps, std::int64_t count,
-                                                  int ends_at_int4, const char** json) {
+                                                  const char** json) {
   return guarded([&] {
-    const comm::CompressorChoice choice =
-        comm::choose_by_waits({steps, static_cast<std::size_t>(count)}, ends_at_int4 != 0);
+    const comm::CompressorChoice choice = comm::choose_by_waits({steps, static_cast<std::size_t>(count)});
     reply_with(nlohmann::json{{"compressor", choice.compressor}, {"why", choice.why}}, json);
   });
 }

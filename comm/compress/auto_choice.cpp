@@ -39,7 +39,7 @@ CompressorChoice final_level(std::size_t chosen, const std::vector<StepTime>& le
 
 }  // namespace
 
-CompressorChoice choose_by_waits(std::span<const StepTime> steps, bool ends_at_int4) {
+CompressorChoice choose_by_waits(std::span<const StepTime> steps) {
   std::vector<StepTime> levels(1);  // the last one is the current level
   std::size_t first = 0;            // its first step
   for (std::size_t end = 1; end <= steps.size(); ++end) {
@@ -51,7 +51,7 @@ CompressorChoice choose_by_waits(std::span<const StepTime> steps, bool ends_at_i
         level == 0 || (now.wait_s < levels[level - 1].wait_s && now.step_s < levels[level - 1].step_s);
     const bool is_timed = end - first == kStepsPerLevel;
     const bool waits = now.wait_s > (is_timed ? kTolerableWait : kClearWait) * now.step_s;
-    if (is_better && waits && levels.size() < kAutoLevels.size() - (ends_at_int4 ? 1 : 0)) {
+    if (is_better && waits && levels.size() < kAutoLevels.size()) {
       levels.emplace_back();
       first = end;
     } else if (is_timed) {

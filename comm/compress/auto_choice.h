@@ -10,7 +10,7 @@
 namespace lockstep::comm {
 
 /// These train like uncompressed gradients, without a warm-up or other learning rates.
-inline constexpr std::array<const char*, 4> kAutoLevels{"none", "int8", "int4", "int2"};
+inline constexpr std::array<const char*, 3> kAutoLevels{"none", "int8", "int4"};
 
 struct StepTime {
   double step_s = 0;
@@ -24,6 +24,6 @@ struct CompressorChoice {
 
 /// Returns the compressor for the next step, or the final one. Each of `steps` has used the result for the
 /// steps before it. Ranks that pass the same times get the same result.
-[[nodiscard]] CompressorChoice choose_by_waits(std::span<const StepTime> steps, bool ends_at_int4 = false);
+[[nodiscard]] CompressorChoice choose_by_waits(std::span<const StepTime> steps);
 
 }  // namespace lockstep::comm

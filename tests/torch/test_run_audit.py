@@ -47,7 +47,7 @@ sys.exit(int(sys.argv[3]) if sys.argv[3:] else 0)
 # The levels do not depend on the speed of this machine.
 CLIMBS = """
 from lockstep._base import auto_compression
-def by_count(_, address, count, ends_at_int4):
+def by_count(_, address, count):
     return {"compressor": ["none", "int8", "int4"][min(count.value // 2, 2)], "why": "selected" * (count.value > 6)}
 auto_compression.ask_private = by_count
 """

@@ -11,7 +11,7 @@ from test_run_sharding import FSDP, SINGLE_RANK_NODES, distance, train
 
 AUTO = "compress.name=auto"
 SLOW = [AUTO, "debug.link=0.5Mbit,50us"]  # an exact step of DDP_SCRIPT waits for 0.8 s
-DECIDED = 34  # steps, of which int4 and int2 each take 8 to fill their mean squares
+DECIDED = 26  # steps, of which int4 takes 8 to fill its mean squares
 OWN_LOOP = (
     DDP_SCRIPT.replace("DDP(net)", "net")
     + """
@@ -54,15 +54,13 @@ def selected(log):
         (OWN_LOOP, []),
         (DDP_SCRIPT, ["sync.name=local_sgd", "sync.period=1"]),
         (OWN_LOOP, ["sync.name=local_sgd", "sync.period=1"]),
-        (DDP_SCRIPT.replace("torch.optim.SGD", 'type("Muon", (torch.optim.SGD,), {})'), []),
     ],
-    ids=["ddp", "own_loop", "rule", "own_loop_with_rule", "muon"],
+    ids=["ddp", "own_loop", "rule", "own_loop_with_rule"],
 )
-def test_climbs_to_the_last_level_on_a_slow_link(scripts, script, settings):
+def test_climbs_to_int4_on_a_slow_link(scripts, script, settings):
     scripts.write(script, TRAIN, "assert losses[-1] < losses[0]")
     scripts.run(*overrides(SLOW + settings), "train.py", 18 if settings else DECIDED, ranks=2)
-    assert selected(scripts.log) == ["int4" if settings or "Muon" in script else "int2"]
-    assert not scripts.warnings()
+    assert selected(scripts.log) == ["int4"] and not scripts.warnings()
     assert float(re.search(r"which is (\S+) times as fast", scripts.log)[1]) > 2
     torch.testing.assert_close(*scripts.saved("weights", 2), rtol=0, atol=0)
 
@@ -72,9 +70,8 @@ def test_compresses_fsdp_on_a_slow_link(scripts, settings):
     scripts.write(FSDP.replace("else 8", f"else {DECIDED if settings else 18}"))
     exact = train(scripts, [], ranks=2)
     weights = train(scripts, [*settings, AUTO, "debug.link=8Mbit,50us"], ranks=2)
-    allowed = [["int8"], ["int4"], *([["int2"]] if settings else [])]
-    assert selected(scripts.log) in allowed and not scripts.warnings()
-    assert 1e-6 < distance(weights, exact) < (3e-2 if settings else 1e-2)
+    assert selected(scripts.log) in (["int8"], ["int4"]) and not scripts.warnings()
+    assert 1e-6 < distance(weights, exact) < 1e-2
 
 
 @pytest.mark.parametrize("is_sharded", [False, True], ids=["ddp", "replicas"])
@@ -104,15 +101,14 @@ def test_resumed_script_keeps_the_choice_until_it_completes(scripts):
         """
         for number in range(int(sys.argv[1])):
             step()
-            if number == 33:
+            if number == 25:
                 os.kill(os.getpid(), signal.SIGTERM)
         """,
     )
     scripts.run(*overrides(SLOW), "train.py", 1000, ranks=2, status=75)
-    assert selected(scripts.log) == ["int2"]
+    assert selected(scripts.log) == ["int4"]
     scripts.run(*overrides(SLOW), "train.py", 14, ranks=2)
-    assert "auto keeps int2" in scripts.log
-    assert float(re.search(r"int2 sends ([\d.]+) %", scripts.log)[1]) < 9
+    assert "auto keeps int4" in scripts.log and "int4 sends" in scripts.log
     scripts.run(*overrides(SLOW), "train.py", 1, ranks=2)
     assert "auto was still trying none" in scripts.log
 
@@ -143,9 +139,8 @@ def test_trial_passes_of_the_trainer_do_not_change_the_training(tmp_path, warm_p
     link = "debug.link=1Mbit,50us"
     (tmp_path / "net.py").write_text(NET)
     names, automatic = hashes(AUTO, link)
-    assert names == ["int2"] and automatic
-    assert hashes("compress.name=int2", link) == ([], automatic)
-    assert hashes(AUTO, link, "optimizer.name=muon")[0] == ["int4"]
+    assert names == ["int4"] and automatic
+    assert hashes("compress.name=int4", link) == ([], automatic)
 
 
 def test_compressed_ddp_gets_small_buckets_unless_the_script_chooses(scripts):

@@ -136,7 +136,7 @@ TEST(CompressedTraining, auto_chooses_says_why_and_a_resumed_run_keeps_the_choic
   EXPECT_EQ(run_part(scratch.path(), directory, automatic, 2, false, 2).exit_code, 75);
   const StateMap saved = read_shared_state(directory);
   const std::string chosen = StateReader(saved).text("compressor");
-  EXPECT_TRUE(chosen == "none" || chosen == "int8" || chosen == "int4" || chosen == "int2") << chosen;
+  EXPECT_TRUE(chosen == "none" || chosen == "int8" || chosen == "int4") << chosen;
   EXPECT_EQ(run_part(scratch.path(), directory, automatic, 0, true, 2).exit_code, 0);
   const StateMap after = read_shared_state(directory);
   EXPECT_EQ(StateReader(after).text("compressor"), chosen);

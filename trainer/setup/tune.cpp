@@ -143,13 +143,10 @@ comm::CompressorChoice choose_compressor(const TuneRun& run, const StepOptions& 
   };
   // Only the last pass before an exchange runs.
   const auto passes_per_exchange = static_cast<double>(step.microbatches * step.sync.period);
-  // Muon amplifies the noise of two bits.
-  const bool ends_at_int4 =
-      step.exchange.compression.of_deltas || run.config.part_name("optimizer") == "muon";
   std::optional<comm::TrialExchange> trial;
   std::vector<comm::StepTime> times;
   comm::CompressorChoice choice = comm::choose_by_waits(times);
-  for (std::string tried; choice.why.empty(); choice = comm::choose_by_waits(times, ends_at_int4)) {
+  for (std::string tried; choice.why.empty(); choice = comm::choose_by_waits(times)) {
     if (std::exchange(tried, choice.compressor) != choice.compressor)
       trial.emplace(tried, run.replica.store().layout(), collectives, step.exchange);
     const comm::StepTime own = trial->step(pass, run.compute);

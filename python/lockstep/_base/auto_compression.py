@@ -7,7 +7,7 @@ import contextlib
 import time
 from array import array
 from collections.abc import Callable, Iterator
-from ctypes import c_int, c_int64, c_void_p
+from ctypes import c_int64, c_void_p
 from typing import Any
 
 import torch
@@ -30,7 +30,6 @@ class Choice:
         self.is_final = setting != "auto"
         self.name = setting if self.is_final else "none"
         self.exact_steps = max(exact_steps, 0)  # those that are left
-        self.ends_at_int4 = False
         self.group = group
         self.announce = announce
         self.untimed = max(exact_steps, 1)  # the first step has no beginning, and connects
@@ -70,12 +69,7 @@ class Choice:
             steps, waits = zip(*self.group.allgather_object(own))
             self.times.extend([min(steps), min(waits)])
             address, count = self.times.buffer_info()
-            choice = ask_private(
-                "choose_compressor",
-                c_void_p(address),
-                c_int64(count // 2),
-                c_int(self.ends_at_int4),
-            )
+            choice = ask_private("choose_compressor", c_void_p(address), c_int64(count // 2))
             self.name, self.is_final = choice["compressor"], bool(choice["why"])
             if self.is_final:
                 self.announce(choice["why"])

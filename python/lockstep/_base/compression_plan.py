@@ -61,7 +61,6 @@ class CompressionPlan(NamedTuple):
         return self._replace(
             name=self.name.replace("int2", "int4"),
             rules=[(pattern, name.replace("int2", "int4")) for pattern, name in self.rules],
-            levels=[name for name in self.levels if name != "int2"],
             on_device={name: {**each, "normalise": False} for name, each in self.on_device.items()},
         )
 

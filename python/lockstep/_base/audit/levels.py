@@ -69,7 +69,6 @@ class Levels:
         that takes the results as gradients, so the deltas of a rule get only the first check."""
         self.setting, self.choice, self.audit = setting, choice, audit
         self.findings, self.say, self.feeds_optimizer = findings, say, feeds_optimizer
-        choice.ends_at_int4 = "int2" not in setting.levels
         self.limits: dict[str, str] = {}  # the coarsest level that `auto` may use, by tensor
         self.cure: list[tuple[str, str]] = []  # the rules that the log has proposed
         self.is_off = self.is_captured = False
@@ -114,10 +113,6 @@ class Levels:
             self._limit(shares)
         if self.plan != before:  # a new exchange sends more bytes at first
             self.choice.untimed = max(self.choice.untimed, self.plan.fill_steps)
-        if before.name != self.choice.name == "int4" and not self.choice.is_final:
-            # Muon amplifies the noise of two bits, which the error share does not show.
-            uses_muon = any("muon" in type(each).__name__.lower() for each in _optimizers())
-            self.choice.ends_at_int4 |= any(self.choice.group.allgather_object(uses_muon))
         return self.plan != before
 
     def _limit(self, shares: Mapping[str, Share]) -> None:

@@ -11,13 +11,8 @@ from ..options import Options
 from ..run_directory import RunDirectory
 from .groups import Groups
 
-NOISY = (
-    "int4",
-    "int2",
-    "powersgd",
-    "ef_sign",
-    "sign_vote",
-)  # these do not keep the zeros of a gradient
+# These do not keep the zeros of a gradient.
+NOISY = ("int4", "int2", "powersgd", "ef_sign", "sign_vote")
 FOR_FSDP1 = "For FSDP1, switch to FSDP2, under Accelerate with `fsdp_version: 2`"
 
 
