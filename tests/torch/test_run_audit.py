@@ -86,7 +86,7 @@ def test_broken_exchange_is_found_and_training_continues_exactly(scripts, name, 
     assert scripts.read("summary.json")["audit"]["failure"]
 
 
-@pytest.mark.parametrize("body", ["payload.flip(0)", "-payload", "0 * payload"])
+@pytest.mark.parametrize("body", ["payload.flip(0)", "-payload", "0 * payload", "payload / 127"])
 def test_own_class_that_is_no_estimate_is_turned_off(scripts, body):
     (scripts.path / "mine.py").write_text(
         "class Wrong:\n def compress(self, tensor): return tensor.half(), None\n"
@@ -148,7 +148,7 @@ def test_auto_keeps_small_gradients_beside_large_ones(scripts, route):
     scripts.write(CLIMBS, UNITS)
     exact = loss_of(scripts, [], route, 150)
     assert loss_of(scripts, ["compress.name=auto"], route, 150) < 1.1 * exact
-    assert "takes a finer level for '0.weight'" in scripts.log and not scripts.warnings()
+    assert "takes a finer level, none, for '0.weight'" in scripts.log and not scripts.warnings()
     audit = scripts.read("summary.json")["audit"]
     assert audit["flagged"]["0.weight"] == "none" and audit["error_shares"]["0.weight"] > 0.8
     assert 0 < audit["error_shares"]["2.weight"] < 0.35

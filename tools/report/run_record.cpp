@@ -93,10 +93,8 @@ void add_compression(const RunSummary& summary, RunRecord& run) {
     add_fact("bytes sent, % of uncompressed", fmt::format("{:.3g}", 100 * *summary.compressed_share), run);
   if (!summary.audit) return;
   const RunSummary::Audit& audit = *summary.audit;
-  add_fact(
-      "audit of compression",
-      audit.failure.empty() ? fmt::format("passed in {} steps", audit.steps) : "failed: " + audit.failure,
-      run);
+  add_fact("audited steps", text(audit.steps), run);
+  if (!audit.failure.empty()) add_fact("audit failure", audit.failure, run);
   const auto largest =
       std::ranges::max_element(audit.error_shares, {}, [](const auto& each) { return each.second; });
   if (largest != audit.error_shares.end())

@@ -309,17 +309,10 @@ std::pair<CompressorChoice, std::size_t> climb(const std::map<std::string, StepT
 TEST(AutoChoice, climbs_only_while_the_steps_wait) {
   EXPECT_EQ(climb({{"none", {1, 0.04}}}).first.compressor, "none");
   EXPECT_EQ(climb({{"none", {1.1, 0.1}}, {"int8", {1.02, 0.02}}}).first.compressor, "int8");
-  const auto [choice, steps] =
-      climb({{"none", {7, 6}}, {"int8", {2.5, 1.5}}, {"int4", {1.75, 0.75}}, {"int2", {1.4, 0.4}}});
-  EXPECT_EQ(choice.compressor, "int2");
-  EXPECT_NE(choice.why.find("5.00 times as fast"), std::string::npos) << choice.why;
-  EXPECT_EQ(steps, 11U);  // two steps at each of the expensive levels
-}
-
-TEST(AutoChoice, can_end_at_four_bits) {
-  const std::vector<StepTime> steps{{7, 6}, {7, 6}, {3, 2}, {3, 2}, {2, 1}, {2, 1}};
-  EXPECT_EQ(choose_by_waits(steps).compressor, "int2");
-  EXPECT_EQ(choose_by_waits(steps, true).compressor, "int4");
+  const auto [choice, steps] = climb({{"none", {7, 6}}, {"int8", {2.5, 1.5}}, {"int4", {1.75, 0.75}}});
+  EXPECT_EQ(choice.compressor, "int4");
+  EXPECT_NE(choice.why.find("4.00 times as fast"), std::string::npos) << choice.why;
+  EXPECT_EQ(steps, 9U);  // two steps at each of the expensive levels
 }
 
 TEST(AutoChoice, returns_to_the_last_level_that_has_helped) {

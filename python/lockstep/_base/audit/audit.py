@@ -133,8 +133,10 @@ class Audit:
         biases = (errors * exact).mean(1).square() / exact.square().mean(1)
         # A sparse result has too few values for a direction, and a sketch has another length.
         lengths = (decoded.norm(dim=1) / exact.norm(dim=1)).log2().abs()
+        cosines = torch.cosine_similarity(decoded, exact)
+        is_multiple = (cosines > 0.95) & (lengths > 2)  # it counts as unrelated
         is_comparable = (decoded.count_nonzero(1) > 0.9 * VALUES) & (lengths < 1)
-        cosines = torch.cosine_similarity(decoded, exact).where(is_comparable, math.nan)
+        cosines = cosines.where(is_comparable, math.nan).where(~is_multiple, 0)
         sizes = errors.square().mean(1), (decoded - exact).square().mean(1) * found.scale
         rows = torch.stack([*sizes, biases, cosines, found.is_empty], 1).tolist()
         earlier, self.strikes, unbounded = self.strikes, {}, {}

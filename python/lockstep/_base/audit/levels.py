@@ -47,9 +47,10 @@ class Findings:
         self.failure = self.failure or other.failure
 
 
-def _exceeds(share: Share) -> bool:
-    """Returns whether the error is too large. Few audits overestimate it, so they need a margin."""
-    loses_weights = share.audits >= IN_A_ROW and share.lost > LOST_LIMIT
+def _exceeds(share: Share, is_suspect: bool) -> bool:
+    """Returns whether the error is too large. Few audits overestimate it, so they need a margin.
+    A tensor that has already left a level may lose no weight at all."""
+    loses_weights = share.audits >= IN_A_ROW and share.lost > (0 if is_suspect else LOST_LIMIT)
     return loses_weights or share.mean > SHARE_LIMIT + (1 - SHARE_LIMIT) / share.audits
 
 
@@ -108,9 +109,13 @@ class Levels:
         self.findings.steps += self.audit.evaluated - evaluated
         if self.audit.failure and not self.is_off:
             self.findings.failure = self.audit.failure
-            self.turn_off(f"{self.audit.failure}; training continues uncompressed")
+            self.turn_off(
+                f"{self.audit.failure}; training continues uncompressed, but the earlier steps "
+                "stay in the weights"
+            )
         elif shares and self.feeds_optimizer:
             self._limit(shares)
+        self.findings.flagged.update(self.limits)
         if self.plan != before:  # a new exchange sends more bytes at first
             self.choice.untimed = max(self.choice.untimed, self.plan.fill_steps)
         return self.plan != before
@@ -121,21 +126,21 @@ class Levels:
         moved, named = {}, {}
         for name, share in shares.items():
             compressor = self.audit.compressors[name]
-            is_bad = compressor not in FAR_OFF and _exceeds(share)
+            is_bad = compressor not in FAR_OFF and _exceeds(share, name in self.limits)
             if is_bad or share.audits >= IN_A_ROW:
                 findings.add(name, share.mean, share.lost)
             if compressor not in levels or self.setting.ruled(name):
-                if is_bad and share.audits >= IN_A_ROW:
+                if is_bad and share.audits >= IN_A_ROW // 2:  # by then, most tensors show it
                     findings.flagged[name], named[name] = compressor, share
             elif is_bad:
-                self.limits[name] = findings.flagged[name] = levels[levels.index(compressor) - 1]
+                self.limits[name] = levels[levels.index(compressor) - 1]
                 moved[name] = share
             elif compressor != levels[-1] and share.mean > SHARE_LIMIT / HEADROOM:
-                self.limits[name] = findings.flagged[name] = compressor
-        if moved:
-            self.say(f"compress.name=auto takes a finer level for {_harm(moved)}")
-        if named:
-            self._propose_rules(named)
+                self.limits[name] = compressor
+        if moved and self.choice.name != "none":
+            finer = " or ".join(sorted({self.limits[name] for name in moved}))
+            self.say(f"compress.name=auto takes a finer level, {finer}, for {_harm(moved)}")
+        self._propose_rules(named)
 
     def _propose_rules(self, shares: Mapping[str, Share]) -> None:
         """Warns once. If later tensors need more rules, a note has all of them."""
