@@ -147,7 +147,8 @@ nlohmann::json compression_plan(const Config& config) {
     on_device[name]["feedback"] = settings(name).boolean("feedback");
   for (const char* name : {"int8", "int4"}) {
     on_device[name]["rotate"] = settings(name).boolean("rotate");
-    on_device[name]["normalise"] = comm::is_normalised(settings(name));
+    on_device[name]["normalise"] =
+        names.contains(name) ? comm::is_normalised(settings(name)) : settings(name).boolean("normalise");
     if (settings(name).text("rounding") != "nearest") on_device.erase(name);
   }
   on_device["int2"] = {{"normalise", true}};

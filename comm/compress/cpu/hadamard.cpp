@@ -69,6 +69,7 @@ struct [[gnu::packed, gnu::may_alias]] CodeRow {
   using Value [[gnu::vector_size(2 * kSide)]] = std::int16_t;
   Value value;
 };
+// NOLINTNEXTLINE(readability-non-const-parameter): the result is written to
 LOCKSTEP_INLINE CodeRow& row_at(std::int16_t* codes) { return *reinterpret_cast<CodeRow*>(codes); }
 
 /// Takes all blocks through each half, because loading a turned row right after its stores would stall.

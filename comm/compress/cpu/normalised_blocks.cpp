@@ -26,7 +26,7 @@ struct ColumnSums {
   }
   [[nodiscard]] LOCKSTEP_INLINE float total() const {
     alignas(64) float lanes[kRowValues];
-    for (int i = 0; i < kRowValues / kLanes; ++i) at<kLanes>(lanes + i * kLanes).value = sums[i];
+    for (std::int64_t i = 0; i < kRowValues / kLanes; ++i) at<kLanes>(lanes + i * kLanes).value = sums[i];
     return added_lanes(lanes);
   }
 };
@@ -81,14 +81,14 @@ template <int kLanes, int kBits>
 LOCKSTEP_INLINE void encode_tile(const float* x, int blocks, const NormalisedBlocks& tile) {
   alignas(64) float y[kMostRotated][kRotated], extents[kMostRotated];
   BlockSums sums[kMostRotated];
-  for (int b = 0; b < blocks; ++b) extents[b] = largest_in_block(x + b * kRotated);
-  for (int b = 0; b < blocks; ++b)
+  for (std::int64_t b = 0; b < blocks; ++b) extents[b] = largest_in_block(x + b * kRotated);
+  for (std::int64_t b = 0; b < blocks; ++b)
     sums[b] = normalise_block<kLanes>(x + b * kRotated, shrinking(extents[b]), tile.from(b * kRotated), y[b]);
-  for (int b = 0; b < blocks; ++b) {
+  for (std::int64_t b = 0; b < blocks; ++b) {
     prefetch(x + b * kRotated + kAhead, kRotated);
     rotate(y[b], y[b]);
   }
-  for (int b = 0; b < blocks; ++b) {
+  for (std::int64_t b = 0; b < blocks; ++b) {
     prefetch(tile.squares + b * kRotated + kAhead, kRotated);
     const float product =
         store_levels<kLanes, kBits>(y[b], sums[b].levels_per_unit(kBits), tile.from(b * kRotated).words);
@@ -186,8 +186,8 @@ void update_squares(const float* sums, std::int64_t count, std::uint16_t* square
   const auto visit = [=](auto /*lanes*/, const float* x, int blocks, std::int64_t first) LOCKSTEP_INLINED {
     std::uint16_t* const tile = squares + first;
     float factors[kMostRotated];
-    for (int b = 0; b < blocks; ++b) factors[b] = shrinking(largest_in_block(x + b * kRotated));
-    for (int b = 0; b < blocks; ++b) {
+    for (std::int64_t b = 0; b < blocks; ++b) factors[b] = shrinking(largest_in_block(x + b * kRotated));
+    for (std::int64_t b = 0; b < blocks; ++b) {
       prefetch(before + first + b * kRotated + kAhead, kRotated);
       std::copy_n(tile + b * kRotated, kRotated, before + first + b * kRotated);
       if (factors[b] == 0) continue;

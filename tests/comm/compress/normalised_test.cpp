@@ -82,7 +82,7 @@ TEST(Normalised, mean_squares_ignore_blocks_that_are_zero_or_not_finite) {
   EXPECT_EQ(squares, expected);
 }
 
-constexpr std::int64_t kCount = 37 * 67;
+constexpr std::int64_t kCount = std::int64_t{37} * 67;
 /// Every 16th weight has 1,000 times the gradient of the others.
 Values uneven(int rank, std::int64_t step) { return times(normals(kCount, rank, step), 1000, 16); }
 
