@@ -191,7 +191,7 @@ void update_squares(const float* sums, std::int64_t count, std::uint16_t* square
       prefetch(before + first + b * kRotated + kAhead, kRotated);
       std::copy_n(tile + b * kRotated, kRotated, before + first + b * kRotated);
       if (factors[b] == 0) continue;
-      for (int i = b * kRotated; i < (b + 1) * kRotated; ++i)
+      for (std::int64_t i = b * kRotated; i < (b + 1) * kRotated; ++i)
         tile[i] = next_square(tile[i], x[i] * factors[b], age);
     }
   };
