@@ -1,11 +1,15 @@
 // What the Python package asks about the settings of its communication. Each reply is JSON, and is valid
 // until this thread's next call.
+#include <algorithm>
+#include <memory>
 #include <nlohmann/json.hpp>
+#include <utility>
 
 #include "api/call.h"
 #include "api/collectives/communicator.h"
 #include "comm/compress/auto_choice.h"
 #include "comm/compress/own.h"
+#include "comm/compress/trial.h"
 #include "comm/traffic_log.h"
 #include "launch/script/loop_rule.h"
 #include "launch/script/loop_settings.h"
@@ -18,6 +22,19 @@ void reply_with(const nlohmann::json& answer, const char** json) {
   thread_local std::string text;
   text = answer.dump();
   *json = text.c_str();
+}
+
+comm::LinkProbe probe_in(const nlohmann::json& given) {
+  static std::array<double, comm::kAutoLevels.size()> seconds_per_value{};
+  comm::LinkProbe probe{given["latency_s"], given["bulk_s"], given["share"], given["is_largest"], {}};
+  for (const auto& each : given["levels"]) {
+    const double values = each["cpu_values"];
+    double& cost_s = seconds_per_value.at(probe.levels.size());
+    if (values > 0 && cost_s == 0)
+      cost_s = comm::compressor_cost(comm::kAutoLevels.at(probe.levels.size()), 2).seconds_per_value;
+    probe.levels.push_back({each["share"], values * cost_s, each["overlaps"]});
+  }
+  return probe;
 }
 
 }  // namespace
@@ -65,12 +82,28 @@ extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks
   });
 }
 
-/// For the Python package: comm::choose_by_waits() as a JSON object.
-extern "C" int lockstep_private_choose_compressor(const comm::StepTime* steps, std::int64_t count,
+/// For python/lockstep/_base/auto_compression.py. Passes the "steps" and "probes" of a JSON request to
+/// `*choice`, which it creates if that is not at the request's "level". Without a request, it frees it.
+extern "C" int lockstep_private_choose_compressor(comm::AutoChoice** choice, const char* request,
                                                   const char** json) {
   return guarded([&] {
-    const comm::CompressorChoice choice = comm::choose_by_waits({steps, static_cast<std::size_t>(count)});
-    reply_with(nlohmann::json{{"compressor", choice.compressor}, {"why", choice.why}}, json);
+    std::unique_ptr<comm::AutoChoice> own(std::exchange(*choice, nullptr));
+    if (request == nullptr) return;
+    const auto asked = nlohmann::json::parse(request);
+    const auto level = static_cast<std::size_t>(
+        std::ranges::find(comm::kAutoLevels, asked["level"].get<std::string>()) - comm::kAutoLevels.begin());
+    if (own == nullptr || own->level() != level) own = std::make_unique<comm::AutoChoice>(level);
+    for (const auto& each : asked["steps"])
+      own->add(comm::StepTime{each["step_s"], each["wait_s"], each["hidden_s"], each["last_share"]});
+    for (const auto& each : asked["probes"]) own->add(probe_in(each));
+    const comm::AutoDecision decision = own->decide();
+    *choice = own.release();
+    reply_with({{"level", comm::kAutoLevels.at(decision.level)},
+                {"probe_share", decision.probe_share},
+                {"steps", decision.steps},
+                {"note", decision.note},
+                {"is_steady", decision.is_steady}},
+               json);
   });
 }
 

@@ -169,7 +169,9 @@ def train_seed(job: tuple[argparse.Namespace, str, int]) -> None:
         layout = Layout(task.model)
         runs = [Run("none", 2, layout, task.steps)]
         for method in options.methods.split(","):
-            counts = options.ranks[:1] if method == "powersgd" else options.ranks
+            # On a CPU, only the formats of Lockstep's defaults are worth all rank counts.
+            is_once = method == "powersgd" or (options.small and not method.isdigit())
+            counts = options.ranks[:1] if is_once else options.ranks
             runs += [Run(method, ranks, layout, task.steps) for ranks in counts]
         losses, shares = train(task, layout, runs)
     except Exception:  # the other trainings are still worth their time

@@ -98,7 +98,7 @@ class Gpt(nn.Module):
 def gpt(inputs: Inputs) -> Task:
     text = _tensor(inputs.text.read_bytes())
     if inputs.small:
-        return Task(Gpt(128, 64, 2, 32), _windows(text, 33), 8, 400, 4e-3, validation=64)
+        return Task(Gpt(128, 144, 4, 32), _windows(text, 33), 8, 400, 2e-3, validation=64)
     return Task(Gpt(128, 256, 4, 64), _windows(text, 65), 32, 600, 1.5e-3, validation=64)
 
 

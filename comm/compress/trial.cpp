@@ -2,6 +2,8 @@
 
 #include <algorithm>
 #include <array>
+#include <cmath>
+#include <utility>
 #include <vector>
 
 #include "comm/compress/compression.h"
@@ -31,29 +33,34 @@ ExchangeOptions trial_options(const std::string& name, ExchangeOptions options) 
   return options;
 }
 
-/// Of the bytes that rank 0 sends for a layout of one tensor.
-double compression_ratio(const std::string& name, const SlotLayout& layout, int ranks) {
-  const std::vector<Bucket> buckets = split_into_buckets(layout, 1, 1);
-  const Compression plan(layout, buckets, ranks, {.name = name});
+}  // namespace
+
+double compression_ratio(const SlotLayout& layout, int ranks, const CompressionOptions& options) {
+  const std::int64_t bytes = 4 * layout.stored_count();
+  const std::vector<Bucket> buckets = split_into_buckets(layout, bytes, bytes);
+  const Compression plan(layout, buckets, ranks, options);
   const auto ring = schedule_called("ring");
   const std::int64_t exact = ring->stated_cost(0, ranks, layout.stored_count()).elements * 4;
   const std::int64_t sent = plan.stated_bytes(buckets.front(), *ring, kAfterWarmUp).value_or(exact);
   return static_cast<double>(exact) / static_cast<double>(sent);
 }
 
-}  // namespace
-
 TrialExchange::TrialExchange(const std::string& name, const SlotLayout& layout, Collectives& collectives,
                              const ExchangeOptions& options)
     : slots_(static_cast<int>(layout.slots().size())),
+      collectives_(collectives),
       gradients_(make_array(options.device, Dtype::f32, layout.stored_count())),
       exchange_(layout, collectives, trial_options(name, options)) {
   fill(gradients_.span, collectives.rank());
 }
 
 StepTime TrialExchange::step(const Pass& pass, Stream& compute) {
-  const auto step = make_stopwatch(compute.device()), wait = make_stopwatch(compute.device());
-  const auto completed = [&](int slots) { exchange_.complete(slots, compute.record()); };
+  const auto step = make_stopwatch(compute.device()), wait = make_stopwatch(compute.device()), overlap = make_stopwatch(compute.device());
+  bool is_first = true;
+  const auto completed = [&](int slots) {
+    if (std::exchange(is_first, false)) overlap->start(compute);
+    exchange_.complete(slots, compute.record());
+  };
   step->start(compute);
   exchange_.begin(gradients_.span, {.step = kAfterWarmUp, .rate = 1, .scale = 1});
   pass(completed);
@@ -61,9 +68,24 @@ StepTime TrialExchange::step(const Pass& pass, Stream& compute) {
   completed(slots_);
   exchange_.finish(compute);
   wait->stop(compute);
+  overlap->stop(compute);
   step->stop(compute);
   compute.synchronize();
-  return {step->seconds(), wait->seconds()};
+  return {step->seconds(), wait->seconds(), std::max(overlap->seconds() - wait->seconds(), 0.0), 0};
+}
+
+LinkProbe TrialExchange::probe(double share, Stream& compute) {
+  const auto timed_s = [&](std::int64_t count) {
+    const auto stopwatch = make_stopwatch(compute.device());
+    stopwatch->start(compute);
+    collectives_.sum(gradients_.span.part(0, count), compute);
+    stopwatch->stop(compute);
+    compute.synchronize();
+    return stopwatch->seconds();
+  };
+  timed_s(1);  // aligns the ranks
+  const auto count = static_cast<std::int64_t>(std::ceil(share * static_cast<double>(gradients_.span.count)));
+  return {timed_s(1), timed_s(count), share, share >= 1, {}};
 }
 
 CompressorCost compressor_cost(const std::string& name, int ranks, Device device) {
@@ -76,8 +98,7 @@ CompressorCost compressor_cost(const std::string& name, int ranks, Device device
   TrialExchange trial(name, layout, *collectives, {.device = device});
   std::array<double, 4> times{};  // the first step allocates
   for (double& each : times) each = trial.step([](const auto&) {}, *compute).step_s;
-  std::ranges::sort(times);
-  return {times[1] / (kSide * kSide), compression_ratio(name, layout, std::max(ranks, 2))};
+  return {std::ranges::min(times) / (kSide * kSide), compression_ratio(layout, std::max(ranks, 2), {.name = name})};
 }
 
 }  // namespace lockstep::comm

@@ -20,12 +20,18 @@ class TrialExchange {
                 const ExchangeOptions& options);
   /// Collective, blocks. Returns this rank's times of `pass` on `compute` and the exchange together.
   [[nodiscard]] StepTime step(const Pass& pass, Stream& compute);
+  /// Collective, blocks. Returns this rank's times of a probe, without its levels.
+  [[nodiscard]] LinkProbe probe(double share, Stream& compute);
 
  private:
   int slots_;
+  Collectives& collectives_;
   FlatArray gradients_;
   BucketExchange exchange_;
 };
+
+/// Returns the bytes of an uncompressed all-reduce, divided by those that rank 0 sends with `options`.
+[[nodiscard]] double compression_ratio(const SlotLayout& layout, int ranks, const CompressionOptions& options);
 
 /// What a compressor at its default settings costs and saves.
 struct CompressorCost {

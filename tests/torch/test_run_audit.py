@@ -46,10 +46,10 @@ sys.exit(int(sys.argv[3]) if sys.argv[3:] else 0)
 """
 # The levels do not depend on the speed of this machine.
 CLIMBS = """
-from lockstep._base import auto_compression
-def by_count(_, address, count):
-    return {"compressor": ["none", "int8", "int4"][min(count.value // 2, 2)], "why": "selected" * (count.value > 6)}
-auto_compression.ask_private = by_count
+from lockstep._base.auto_compression import Choice
+def coarsest(self, rows, costs):
+    return ["none", "int8", "int4", "int2"][1 if self.steps < 4 else len(costs()) - 1], 0, 1, True
+Choice._decide = coarsest
 """
 ROUTES = ["ddp", "loop", pytest.param("fsdp", marks=needs_fsdp)]
 
@@ -193,7 +193,7 @@ def test_resumed_auto_keeps_the_finer_levels(scripts):
     scripts.write(CLIMBS, UNITS)
     loss_of(scripts, ["compress.name=auto"], "ddp", 20, 75, status=75)
     loss_of(scripts, ["compress.name=auto"], "ddp", 20)
-    assert "auto keeps int4" in scripts.log
+    assert "auto starts from int" in scripts.log
     assert "0.weight" not in scripts.read("summary.json")["audit"]["error_shares"]
 
 

@@ -4,14 +4,14 @@ import re
 
 import pytest
 import torch
-from conftest import PROGRAM, launch, require_on_time, with_growing_margin
+from conftest import PROGRAM, launch
 from harness import overrides
 from scripted import DDP_SCRIPT
 from test_run_sharding import FSDP, SINGLE_RANK_NODES, distance, train
 
 AUTO = "compress.name=auto"
 SLOW = [AUTO, "debug.link=0.5Mbit,50us"]  # an exact step of DDP_SCRIPT waits for 0.8 s
-DECIDED = 26  # steps, of which int4 takes 8 to fill its mean squares
+DECIDED = 32  # steps, of which int4 and int2 each take 8 to fill their mean squares
 OWN_LOOP = (
     DDP_SCRIPT.replace("DDP(net)", "net")
     + """
@@ -57,20 +57,79 @@ def selected(log):
     ],
     ids=["ddp", "own_loop", "rule", "own_loop_with_rule"],
 )
-def test_climbs_to_int4_on_a_slow_link(scripts, script, settings):
+def test_slow_link_gets_the_coarsest_level_that_is_allowed(scripts, script, settings):
     scripts.write(script, TRAIN, "assert losses[-1] < losses[0]")
-    scripts.run(*overrides(SLOW + settings), "train.py", 18 if settings else DECIDED, ranks=2)
-    assert selected(scripts.log) == ["int4"] and not scripts.warnings()
-    assert float(re.search(r"which is (\S+) times as fast", scripts.log)[1]) > 2
+    scripts.run(*overrides(SLOW + settings), "train.py", 12 if settings else DECIDED, ranks=2)
+    levels = ["int4"] if settings else ["int4", "int2"]
+    assert selected(scripts.log) == levels and not scripts.warnings()
+    before, after = map(float, re.search(r"was (\S+) ms with none, and is (\S+)", scripts.log).groups())
+    assert 700 < before < 1000 and 90 < after < 250
     torch.testing.assert_close(*scripts.saved("weights", 2), rtol=0, atol=0)
+    history = scripts.read("summary.json")["compression_levels"]
+    assert [name for _, name in history] == ["none", *levels] and history[1][0] == 3
+    for command in ["watch", "run", "--once"], ["report", "run", "-o", "report.html"]:
+        shown = launch([PROGRAM, *command], scripts.path)
+        shown += "".join(each.read_text() for each in scripts.path.glob("report.html"))
+        assert "none from step 1, int4 from step 3" in shown
+
+
+def test_other_optimizers_do_not_get_int2(scripts):
+    other = "optimizer = type('Muon', (torch.optim.SGD,), {})(net.parameters(), lr=0.5)"
+    scripts.write(DDP_SCRIPT, other, TRAIN)
+    scripts.run(*overrides(SLOW), "train.py", DECIDED, ranks=2)
+    assert selected(scripts.log) == ["int4"]
+
+
+@pytest.mark.parametrize(
+    "pause, steps",
+    [("1.5 * (number < 7)", 40), ("random.choice([0.05, 0.1, 0.2, 0.3, 0.5])", 20)],
+    ids=["slow_start", "unequal_batches"],
+)
+def test_times_of_whole_steps_do_not_mislead(scripts, pause, steps):
+    loop = f"for number in range({steps}): time.sleep({pause}), step()"
+    scripts.write(DDP_SCRIPT, "import random; random.seed('var6')", loop)
+    link = "debug.link=8Mbit,50us" if steps == 40 else "debug.link=2.5Mbit,50us"
+    scripts.run(*overrides([AUTO, link]), ranks=2)
+    assert selected(scripts.log)[-1] != "none" and "times as fast" not in scripts.log
+
+
+def test_level_returns_to_exact_when_the_computation_grows(scripts):
+    loop = "for number in range(56): time.sleep(0.9 * (number > 24)), step()"
+    scripts.write(DDP_SCRIPT, loop)
+    scripts.run(*overrides([AUTO, "debug.link=40Mbit,50us"]), ranks=2)
+    assert selected(scripts.log)[0] != "none" == selected(scripts.log)[-1]
+
+
+def test_latency_and_a_straggler_are_no_reason_to_compress(scripts):
+    scripts.write(DDP_SCRIPT, "for _ in range(12): time.sleep(0.1 + 0.2 * rank), step()")
+    scripts.run(*overrides([AUTO, "debug.link=10Gbit,40ms"]), ranks=3)
+    assert selected(scripts.log) == ["none"]
+
+
+@pytest.mark.parametrize("is_sharded", [False, True], ids=["rule", "replicas"])
+def test_all_ranks_of_a_model_decide_together(scripts, is_sharded):
+    patched = """
+    from lockstep._base.auto_compression import Choice
+    Choice._decide = lambda *_: ("int8" if os.environ["RANK"] == "0" else "int4", 0, 1, True)
+    """
+    shows = """
+    from lockstep._run.compression import fsdp as _fsdp
+    print("level", _fsdp._context.averages[0].plan.name)
+    """
+    script = FSDP if is_sharded else DDP_SCRIPT + "for _ in range(8): step()"
+    settings = ["fsdp.within_nodes=true"] if is_sharded else ["sync.name=hybrid", "sync.period=2"]
+    scripts.write("import os", patched, script, shows)
+    link = "debug.link=1Gbit,5us", "debug.ranks_per_node=2"
+    scripts.run(*overrides([AUTO, *settings, *link]), ranks=4)
+    assert re.findall(r"^level (\w+)", scripts.log, re.M) == ["int8"] * 4
 
 
 @pytest.mark.parametrize("settings", [[], SINGLE_RANK_NODES], ids=["sharded", "replicas"])
 def test_compresses_fsdp_on_a_slow_link(scripts, settings):
-    scripts.write(FSDP.replace("else 8", f"else {DECIDED if settings else 18}"))
+    scripts.write(FSDP.replace("else 8", f"else 18"))
     exact = train(scripts, [], ranks=2)
     weights = train(scripts, [*settings, AUTO, "debug.link=8Mbit,50us"], ranks=2)
-    assert selected(scripts.log) in (["int8"], ["int4"]) and not scripts.warnings()
+    assert selected(scripts.log)[-1] != "none" and not scripts.warnings()
     assert 1e-6 < distance(weights, exact) < 1e-2
 
 
@@ -81,36 +140,30 @@ def test_keeps_the_plain_path_if_the_steps_do_not_wait(scripts, is_sharded):
     print("exchange:", _fsdp._context.averages[0].exchange)
     """
     script = FSDP if is_sharded else DDP_SCRIPT + "for _ in range(8): step()"
-
-    def attempt(factor):
-        slow = f"torch.nn.Tanh.forward = lambda _, x: time.sleep({0.3 * factor}) or x.tanh()"
-        scripts.write("import time, torch", slow, script, unused)
-        scripts.run(*overrides([AUTO, *(SINGLE_RANK_NODES if is_sharded else [])]), ranks=2)
-        step, wait = re.search(r"([\d.]+) ms with none \(wait ([\d.]+) ms", scripts.log).groups()
-        require_on_time(float(wait) < 0.05 * float(step), "the ranks waited for a busy machine")
-
-    with_growing_margin(attempt)
+    slow = "torch.nn.Tanh.forward = lambda _, x: time.sleep(0.3) or x.tanh()"
+    scripts.write("import time, torch", slow, script, unused)
+    scripts.run(*overrides([AUTO, *(SINGLE_RANK_NODES if is_sharded else [])]), ranks=2)
     assert selected(scripts.log) == ["none"] and not scripts.warnings()
     assert scripts.log.count("exchange: None") == 2
     assert "unused_settings" not in scripts.read("summary.json")
 
 
-def test_resumed_script_keeps_the_choice_until_it_completes(scripts):
+def test_resumed_script_starts_from_its_level_until_it_completes(scripts):
     scripts.write(
         DDP_SCRIPT,
         """
         for number in range(int(sys.argv[1])):
             step()
-            if number == 25:
+            if number == 8:
                 os.kill(os.getpid(), signal.SIGTERM)
         """,
     )
     scripts.run(*overrides(SLOW), "train.py", 1000, ranks=2, status=75)
     assert selected(scripts.log) == ["int4"]
     scripts.run(*overrides(SLOW), "train.py", 14, ranks=2)
-    assert "auto keeps int4" in scripts.log and "int4 sends" in scripts.log
+    assert "auto starts from int4" in scripts.log and "int4 sends" in scripts.log
     scripts.run(*overrides(SLOW), "train.py", 1, ranks=2)
-    assert "auto was still trying none" in scripts.log
+    assert "auto starts from" not in scripts.log
 
 
 def test_state_of_an_own_loop_has_the_choice(scripts):

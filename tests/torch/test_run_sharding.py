@@ -208,14 +208,16 @@ def test_settings_that_cannot_apply_say_so(scripts):
 @pytest.mark.parametrize(
     "script, settings, advice",
     [
-        (DDP_SCRIPT + "for _ in range(16): step()", [], "--set preset=across_sites"),
+        (DDP_SCRIPT + "for _ in range(16): step()", [], "--set compress.name=auto"),
+        (DDP_SCRIPT + "for _ in range(24): step()", ["compress.name=int4"], "--set preset=across_sites"),
         (DDP_SCRIPT + "for _ in range(24): step()", ["sync.name=hybrid"], "--set sync.period=4"),
         (FSDP.replace("else 8", "else 13"), [], "--set fsdp.within_nodes=true"),
     ],
-    ids=["ddp", "rule", "fsdp"],
+    ids=["ddp", "compressed", "rule", "fsdp"],
 )
 def test_verdict_recommends_what_applies_to_the_script(scripts, script, settings, advice):
     scripts.write(script)
     scripts.run(*overrides([*settings, "debug.link=10Mbit,50us"]), ranks=2)
     (verdict,) = re.findall("verdict: .*", scripts.log)
-    assert advice in verdict and len(re.findall("--set (?:preset|sync|fsdp)", verdict)) == 1
+    others = re.findall("--set (?:preset|sync|fsdp)", verdict.replace(advice, ""))
+    assert advice in verdict and not others

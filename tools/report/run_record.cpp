@@ -91,6 +91,8 @@ void add_target(const RunSummary::Target& target, RunRecord& run) {
 void add_compression(const RunSummary& summary, RunRecord& run) {
   if (summary.compressed_share)
     add_fact("bytes sent, % of uncompressed", fmt::format("{:.3g}", 100 * *summary.compressed_share), run);
+  if (!summary.compression_levels.empty())
+    add_fact("compress.name=auto", trainer::levels_text(summary.compression_levels), run);
   if (!summary.audit) return;
   const RunSummary::Audit& audit = *summary.audit;
   add_fact("audited steps", text(audit.steps), run);

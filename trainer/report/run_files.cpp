@@ -58,6 +58,7 @@ void list_fields(JsonFields& field, RunSummary& self) {
   field.when(!self.microbatches_per_rank.empty(), "microbatches_per_rank", self.microbatches_per_rank);
   field.when(self.noise_scale.has_value(), "noise_scale", self.noise_scale);
   field.when(self.compressed_share.has_value(), "compressed_share", self.compressed_share);
+  field.when(!self.compression_levels.empty(), "compression_levels", self.compression_levels);
   field.when(self.audit.has_value(), "audit", self.audit);
   field.when(!self.unused_settings.empty(), "unused_settings", self.unused_settings);
 }

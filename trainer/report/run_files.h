@@ -49,6 +49,7 @@ struct RunSummary {
   std::optional<Audit> audit;
   RunFacts facts = {.ranks = -1, .parameters = -1};
   std::optional<double> final_train_loss, noise_scale, compressed_share;
+  CompressionLevels compression_levels;
   std::vector<std::string> unused_settings;
   NamedValues eval;
   std::optional<Best> best;

@@ -89,6 +89,9 @@ class LossHistory {
   std::int64_t spacing_ = 1;
 };
 
+/// The levels of compress.name=auto in a launch of a script, each after the number of its first step.
+using CompressionLevels = std::vector<std::pair<std::int64_t, std::string>>;
+
 struct LiveStatus {
   struct Checkpoint {
     std::int64_t step = -1;
@@ -104,6 +107,7 @@ struct LiveStatus {
   double samples_per_s = kNotRecorded, step_ms = kNotRecorded;
   std::optional<double> loss;
   std::vector<LossHistory::Point> loss_history;
+  CompressionLevels compression_levels;
   StepPhases phases_ms;  ///< the mean over the ranks
   double exposed_comm_ms = kNotRecorded, wire_bytes_per_step = kNotRecorded;
   double evaluation_s = kNotRecorded, checkpoint_s = kNotRecorded;  ///< totals of this launch
@@ -117,6 +121,9 @@ void list_fields(JsonFields& field, StepPhases& self);
 void list_fields(JsonFields& field, Verdict& self);
 void list_fields(JsonFields& field, StragglerCost& self);
 void list_fields(JsonFields& field, LiveStatus& self);
+
+/// Returns a text such as "none from step 1, int4 from step 3".
+[[nodiscard]] std::string levels_text(const CompressionLevels& levels);
 
 /// Returns a text such as "train.py:4 in get_batch(), 50.1 ms per step; ...", which is empty if the verdict
 /// has no lines.

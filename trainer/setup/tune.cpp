@@ -25,6 +25,7 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr const char* kKey = "allreduce";
+constexpr int kMostTrialSteps = 40;
 constexpr const char* kRanks = "ranks";
 constexpr const char* kRanksPerNode = "ranks_per_node";
 
@@ -121,6 +122,25 @@ comm::Choice choose(const TuneRun& run, const StateReader& saved, std::int64_t f
   return comm::autotune(run.world, task);
 }
 
+void take_least(const TuneRun& run, std::span<double> times) {
+  run.control.reduce(times, [](double left, double right) { return std::min(left, right); });
+}
+
+/// Collective. Without an audit, the last level is not safe.
+std::vector<comm::LevelCost> level_costs(const TuneRun& run, comm::CompressionOptions options) {
+  const SlotLayout& layout = run.replica.store().layout();
+  const int ranks = std::max(run.world.size(), 2);
+  std::vector<comm::LevelCost> levels(1);
+  for (const char* name : std::span(comm::kAutoLevels).subspan(1, 2)) {
+    options.name = name, options.exact_steps = 0;
+    std::array cost_s{comm::compressor_cost(name, ranks, run.replica.device()).seconds_per_value};
+    take_least(run, cost_s);
+    levels.push_back({1 / comm::compression_ratio(layout, ranks, options),
+                      cost_s[0] * static_cast<double>(layout.stored_count())});
+  }
+  return levels;
+}
+
 }  // namespace
 
 bool chooses_schedule(const Config& config) { return config.untracked().part_name("allreduce") == "auto"; }
@@ -144,18 +164,29 @@ comm::CompressorChoice choose_compressor(const TuneRun& run, const StepOptions& 
   // Only the last pass before an exchange runs.
   const auto passes_per_exchange = static_cast<double>(step.microbatches * step.sync.period);
   std::optional<comm::TrialExchange> trial;
-  std::vector<comm::StepTime> times;
-  comm::CompressorChoice choice = comm::choose_by_waits(times);
-  for (std::string tried; choice.why.empty(); choice = comm::choose_by_waits(times)) {
-    if (std::exchange(tried, choice.compressor) != choice.compressor)
-      trial.emplace(tried, run.replica.store().layout(), collectives, step.exchange);
+  std::vector<comm::LevelCost> levels;
+  comm::AutoChoice choice;
+  comm::AutoDecision decision;
+  for (int steps = 0; !decision.is_steady && steps < kMostTrialSteps; ++steps) {
+    if (!trial) {
+      trial.emplace(comm::kAutoLevels.at(decision.level), run.replica.store().layout(), collectives, step.exchange);
+    }
     const comm::StepTime own = trial->step(pass, run.compute);
-    std::array least{(own.step_s - own.wait_s) * passes_per_exchange + own.wait_s, own.wait_s};
-    run.control.reduce(std::span<double>(least),
-                       [](double left, double right) { return std::min(left, right); });
-    times.push_back({least[0], least[1]});
+    std::array least{(own.step_s - own.wait_s) * passes_per_exchange, own.wait_s, own.hidden_s};
+    take_least(run, least);
+    choice.add(comm::StepTime{least[0] + least[1], least[1], least[2], own.last_share});
+    const std::size_t level = decision.level;
+    decision = choice.decide();
+    if (decision.probe_share > 0) {
+      if (levels.empty()) levels = level_costs(run, step.exchange.compression);
+      const comm::LinkProbe probe = trial->probe(decision.probe_share, run.compute);
+      std::array times{probe.latency_s, probe.bulk_s};
+      take_least(run, times);
+      choice.add(comm::LinkProbe{times[0], times[1], probe.share, probe.is_largest, levels});
+    }
+    if (decision.level != level) trial.reset();
   }
-  return choice;
+  return {comm::kAutoLevels.at(decision.level), decision.note};
 }
 
 std::string choice_text(const comm::Choice& choice, const TuneRun& run) {

@@ -1,20 +1,26 @@
-"""compress.name=auto for scripts and own loops: times the real steps and their waits for the
-exchange. comm/compress/auto_choice.cpp decides from them."""
+"""compress.name=auto for scripts and own loops. All ranks of a model time their steps, and the
+first one decides for them with comm/compress/auto_choice.h."""
 
 from __future__ import annotations
 
-import contextlib
-import time
-from array import array
-from collections.abc import Callable, Iterator
-from ctypes import c_int64, c_void_p
+import json
+import weakref
+from collections.abc import Callable
+from ctypes import byref, c_void_p
 from typing import Any
 
-import torch
-
+from .audit.sampling import AllReduce
 from .group import Group
 from .library import ask_private
-from .stepping import is_capturing
+from .step_clock import StepClock
+
+# The host waits for the GPU's times only in the first steps, which precede any CUDA graph.
+FIRST_STEPS = 6
+
+
+def _least(records: list[dict[str, Any]], key: str) -> list[dict[str, Any]]:
+    """Returns the record with the least value, if any has one. That leaves out stragglers."""
+    return sorted((each for each in records if key in each), key=lambda each: each[key])[:1]
 
 
 class Choice:
@@ -24,54 +30,69 @@ class Choice:
     """
 
     def __init__(
-        self, setting: str, group: Group, exact_steps: int, announce: Callable[[str], None]
+        self, setting: str, group: Group, probe: AllReduce, announce: Callable[[str], None]
     ) -> None:
-        """`announce` gets a sentence for the log once the choice is final."""
-        self.is_final = setting != "auto"
-        self.name = setting if self.is_final else "none"
-        self.exact_steps = max(exact_steps, 0)  # those that are left
-        self.group = group
-        self.announce = announce
-        self.untimed = max(exact_steps, 1)  # the first step has no beginning, and connects
-        self.times = array("d")  # of each step, and of its wait
-        self.began = 0.0
-        self.wait_s = 0.0
-        self.events: list[tuple[Any, Any]] = []  # around each wait of a GPU's stream
+        """`group` has all ranks of the model. On its first rank, `announce` gets a sentence on
+        each change, once the new wait is known."""
+        self.group, self.probe, self.announce = group, probe, announce
+        self.clock = StepClock(is_on=setting == "auto")
+        self.name = "none" if self.clock.is_on else setting
+        self.is_settled = not self.clock.is_on  # the first selection has been measured
+        self.is_off = False  # on this rank; the others learn it at the next decision
+        self.untimed = 0  # the next steps that are not typical of the level
+        self.steps, self.due = 0, 1
+        self.note = ""  # not announced yet
+        self.handle = c_void_p()
+        weakref.finalize(self, ask_private, "choose_compressor", byref(self.handle), None)
 
-    @contextlib.contextmanager
-    def waiting(self, device: torch.device) -> Iterator[None]:
-        """Times a block in which the host, or a GPU's current stream, waits for the exchange."""
-        if self.is_final or is_capturing():
-            yield
-        elif device.type == "cuda":
-            stream = torch.cuda.current_stream(device)
-            began = stream.record_event(torch.cuda.Event(enable_timing=True))
-            yield
-            self.events.append((began, stream.record_event(torch.cuda.Event(enable_timing=True))))
-        else:
-            began_s = time.monotonic()
-            yield
-            self.wait_s += time.monotonic() - began_s
-
-    def end_step(self) -> bool:
-        """Collective until the choice is final. Returns whether `name` has changed."""
-        self.exact_steps = max(self.exact_steps - 1, 0)
-        if self.is_final:
+    def end_step(self, costs: Callable[[], list[dict[str, Any]]]) -> bool:
+        """Collective. Returns whether `name` has changed. `costs` returns the allowed levels."""
+        clock, before = self.clock, self.name
+        if not clock.is_on:
             return False
-        for began, ended in self.events:
-            ended.synchronize()
-            self.wait_s += began.elapsed_time(ended) / 1e3
-        own = time.monotonic() - self.began, self.wait_s
-        before = self.name
-        if self.untimed:
-            self.untimed -= 1
-        else:
-            steps, waits = zip(*self.group.allgather_object(own))
-            self.times.extend([min(steps), min(waits)])
-            address, count = self.times.buffer_info()
-            choice = ask_private("choose_compressor", c_void_p(address), c_int64(count // 2))
-            self.name, self.is_final = choice["compressor"], bool(choice["why"])
-            if self.is_final:
-                self.announce(choice["why"])
-        self.began, self.wait_s, self.events = time.monotonic(), 0, []
+        clock.end_step("" if self.untimed else self.name)
+        self.untimed, self.steps = max(self.untimed - 1, 0), self.steps + 1
+        if self.steps < self.due:
+            return False
+        own = clock.read(waits=self.steps <= FIRST_STEPS), self.is_off
+        times, off = zip(*self.group.allgather_object(own))
+        if any(off):
+            self.name = "none"
+            self.stop()
+            return self.name != before
+        rows = list(map(list, zip(*times)))
+        del clock.ended[: len(rows)]
+        decision = self._decide(rows, costs) if self.group.place.rank == 0 else None
+        self.name, share, steps, is_steady = self.group.broadcast_object(decision)
+        self.due, self.is_settled = self.steps + steps, self.is_settled or is_steady
+        if share:
+            clock.probe(share, self.probe)
         return self.name != before
+
+    def _decide(self, rows: list[list[dict[str, Any]]], costs: Callable[[], object]) -> Any:
+        """Returns the decision on further steps, each of which has the times of all ranks."""
+        typical = (row for row in rows if all(each["level"] == self.name for each in row))
+        probes = [best for row in rows for best in _least([e["probe"] for e in row], "bulk_s")]
+        request = {
+            "level": self.name,
+            "steps": [best for row in typical for best in _least(row, "wait_s")],
+            "probes": [{**each, "levels": costs()} for each in probes],
+        }
+        reply = ask_private("choose_compressor", byref(self.handle), json.dumps(request).encode())
+        if reply["level"] != self.name:
+            self.flush()
+        self.note = reply["note"]
+        if reply["is_steady"]:
+            self.flush()
+        return reply["level"], reply["probe_share"], reply["steps"], reply["is_steady"]
+
+    def flush(self) -> None:
+        """Announces the latest change with what is known about it."""
+        note, self.note = self.note, ""
+        if note:
+            self.announce(note)
+
+    def stop(self) -> None:
+        """Keeps the current level. All ranks must call it at the same step."""
+        self.clock.is_on, self.is_settled = False, True
+        self.flush()

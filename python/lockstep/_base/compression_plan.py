@@ -18,6 +18,7 @@ FAR_OFF = ("topk", "shared_topk", "random_k", "ef_sign", "sign_vote", "own")
 ERROR_BOUNDS = {"none": 0.02, "bf16": 0.02, "fp16": 0.02, "int8": 0.02, "int4": 0.1}
 # The most that the normalised format can add if no running RMS fits. int2 usually has 0.25.
 NORMALISED_BOUNDS = {"int8": 0.2, "int4": 0.4, "int2": 0.8}
+LEVEL_BYTES = {"int8": 258 / 256, "int4": 130 / 256, "int2": 66 / 256}  # per value
 FILL_STEPS = 8  # in which the normalised format sends 8 bits, as in comm/compress/codes.h
 
 
@@ -52,6 +53,17 @@ class CompressionPlan(NamedTuple):
         names = {self.name, *(name for _, name in self.rules)}
         return {name for name in names if self.on_device.get(name, {}).get("normalise")}
 
+    def share(self, tensors: Mapping[str, Tensor], width: int) -> tuple[float, int]:
+        """Returns the share of the bytes that the levels of `auto` send for these tensors, and the
+        number of values that they encode. `width` is the size of an uncompressed value."""
+        sizes = [
+            (each.numel(), LEVEL_BYTES.get(self.compressor_of(name, each), 0))
+            for name, each in tensors.items()
+        ]
+        sent = sum(count * (size or width) for count, size in sizes)
+        total = sum(count for count, _ in sizes)
+        return sent / (width * total) if total else 1, sum(count for count, size in sizes if size)
+
     @property
     def fill_steps(self) -> int:
         return FILL_STEPS if self.normalised else 0
@@ -61,6 +73,7 @@ class CompressionPlan(NamedTuple):
         return self._replace(
             name=self.name.replace("int2", "int4"),
             rules=[(pattern, name.replace("int2", "int4")) for pattern, name in self.rules],
+            levels=self.levels[:3],
             on_device={name: {**each, "normalise": False} for name, each in self.on_device.items()},
         )
 

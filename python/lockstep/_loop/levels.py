@@ -19,8 +19,8 @@ from .._base.group import Group
 class LoopLevels(Levels):
     """The levels of an exchange of the library, which counts the exact steps itself."""
 
-    def __init__(self, setting: CompressionPlan, group: Group, period: int = 0) -> None:
-        """With a `period`, the exchange has the deltas of a rule."""
+    def __init__(self, setting: CompressionPlan, group: Group, period: int = 0, model: Group | None = None) -> None:
+        """With a `period`, the exchange has the deltas of a rule, for the ranks of `model`."""
 
         def say(text: str) -> None:
             if group.place.rank == 0:
@@ -31,9 +31,9 @@ class LoopLevels(Levels):
             if "int2" in setting.normalised:
                 say("a rule's deltas take int4 for int2")
             setting = setting.not_normalised()
-        choice = Choice(setting.name, group, -(-setting.exact_steps // max(period, 1)), say)
+        choice = Choice(setting.name, model or group, sum_with(group), say)
         audit = Audit(sum_with(group), group.place.size)
-        super().__init__(setting, choice, audit, job.audit_findings or Findings(), say, not period)
+        super().__init__(setting, choice, audit, job.audit_findings or Findings(), say, period)
 
     def start(
         self, settings: Mapping[str, object], tensors: Mapping[str, torch.Tensor]
@@ -43,5 +43,5 @@ class LoopLevels(Levels):
         self.audit.restart(plan if self.audit.ranks > 1 else plan.exact, tensors)
         chosen = {**settings, **plan.settings_after(self.given)}
         if self.setting.name == "auto" and (plan.name != "none" or self.setting.exact_steps):
-            chosen["compress.exact_steps"] = self.choice.exact_steps
+            chosen["compress.exact_steps"] = self.exact_steps
         return chosen

@@ -72,7 +72,8 @@ class Reducer:
         self.reduction = Reduction(op, widens_integers=True)
         self.settings = settings
         self.levels = LoopLevels(plan, self.within)
-        self.choice = self.levels.choice
+        self.levels.optimizers = {type(optimizer)}
+        self.clock = self.levels.choice.clock
         if op not in (Average, Sum):
             raise ArgumentError(
                 f"gradients cannot be reduced with {op.name}",
@@ -147,6 +148,8 @@ class Reducer:
             if not self.overlap.sent:
                 self.overlap.rate = self.rate()
             self.overlap.send(self.exchange, self.parameters)
+            if self.overlap.sent:
+                self.clock.overlap(self.exchange.channel.device)
 
     def synchronize(self, caller: str) -> None:
         """Collective. Reduces all gradients, unless no rank has new ones. `caller` is for
@@ -162,7 +165,7 @@ class Reducer:
             if (gradient := each.grad) is not None
         }
         # On a slow link, this message arrives only after the buckets in flight.
-        with self.choice.waiting(self.exchange.channel.device if self.exchange else CPU):
+        with self.clock.waiting(self.exchange.channel.device if self.exchange else CPU):
             new, stale, dense, sparse, trainable = self.survey(tag, gradients, rate)
         if not new:
             return
@@ -178,7 +181,7 @@ class Reducer:
                 )
             if self.within is not self.group and gradients:
                 self.share_nonfinite(list(gradients.values()))
-            if self.levels.end_step() and self.exchange is not None:
+            if self.levels.end_step(gradients) and self.exchange is not None:
                 if self.levels.audit.failure:
                     make_replicas_equal(self.within, self.parameters, gradients)
                 self.rebuild(layout, self.exchange.names, {})
@@ -329,7 +332,9 @@ class Reducer:
             else {}
         )
         audit.before(audited)
-        with self.choice.waiting(exchange.channel.device):
+        for bucket in exchange.buckets:
+            self.clock.add(bucket.flat)
+        with self.clock.waiting(exchange.channel.device):
             exchange.finish(gradients, divisor, rate)
         audit.after(audited, 1 / divisor)
 
@@ -349,8 +354,8 @@ class Reducer:
         if self.exchange is None:
             return {}
         state = self.exchange.state_dict()
-        if self.settings.get("compress.name") == "auto" and self.choice.is_final:
-            state.update(selected=self.choice.name, limits=dict(self.levels.limits))
+        if self.settings.get("compress.name") == "auto":
+            state.update(selected=self.levels.plan.name, limits=dict(self.levels.limits))
         return state
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
@@ -369,7 +374,7 @@ class Reducer:
                     hint,
                 )
         if "selected" in state and self.settings.get("compress.name") == "auto":
-            self.choice.name, self.choice.is_final = state["selected"], True
-            self.choice.exact_steps = 0
-            self.levels.limits = dict(state.get("limits", {}))
+            if state["selected"] != "none":
+                self.levels.exact_steps = 0
+            self.levels.resume(state["selected"], state.get("limits", {}))
         self.rebuild(layout, self.bucketable(order), state)

@@ -40,7 +40,7 @@ class LibraryLinks(Links):
         exact = without("compress", job().settings)
         self.within = _subgroup(group, self.ranks_within, exact)
         self.across = _subgroup(group, self.ranks_across, job().settings)
-        self.levels = LoopLevels(plan, self.across, rule.period)
+        self.levels = LoopLevels(plan, self.across, rule.period, group)
         self.exchange: Exchange | None = None
 
     def plan(self, deltas: Tensors) -> None:
@@ -50,14 +50,17 @@ class LibraryLinks(Links):
         self.exchange = Exchange(self, deltas, settings, self.across)
 
     def send_deltas(self, deltas: Tensors) -> float:
-        assert self.exchange is not None
+        if self.exchange is None or not deltas:
+            self.levels.end_step({})
+            return 0
         before = self.exchange.bytes_sent()
         self.levels.audit.before(deltas)
-        with self.levels.choice.waiting(self.device):
+        with self.levels.choice.clock.waiting(self.device):
             self.exchange.average(deltas)
         self.levels.audit.after(deltas, 1 / self.groups)
+        self.levels.choice.clock.add(*deltas.values())
         sent = self.exchange.bytes_sent() - before
-        if self.levels.end_step():
+        if self.levels.end_step(deltas):
             self.violation = DIFFERENT if self.levels.audit.failure == DIFFERENT else ""
             self.plan(deltas)
         return sent / (ring_share(self.groups) * sum(each.nbytes for each in deltas.values()))

@@ -28,6 +28,7 @@ DDP_JOINED = f"{DDP}._sync_final_model"
 FSDP = "torch.distributed.fsdp"
 FSDP_START = f"{FSDP}._fully_shard._fsdp_state.FSDPState._lazy_init"
 FSDP_REDUCE = f"{FSDP}._fully_shard._fsdp_param_group.foreach_reduce"
+STREAM_WAIT = "torch.cuda.Stream.wait_event"
 FILE_FUNCTIONS = (
     *(
         f"{module}.{name}"
@@ -155,6 +156,10 @@ SUPERVISING = (
         (FSDP_START, FSDP_REDUCE, f"{FSDP}.fully_shard"),
         "Only with a compressor or `fsdp.within_nodes`: attaches the compressor, shows it "
         "the parameters of each reduce-scatter, and replaces the mesh.",
+    ),
+    Patch(
+        (STREAM_WAIT,),
+        "Only with `compress.name=auto` and FSDP2: times the waits of a GPU's compute stream.",
     ),
     Patch(
         (f"{GROUP}.send", f"{GROUP}.recv", f"{GROUP}.recv_anysource"),

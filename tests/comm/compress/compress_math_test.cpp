@@ -297,37 +297,6 @@ TEST(TwoShot, rounding_at_every_hop_would_grow_with_ranks) {
   EXPECT_GT(error_of_ring(32), 0.022);
 }
 
-// ---- the choice by measurement
-
-/// Times steps as a caller does. `levels` has the times of each level. Returns the choice and its steps.
-std::pair<CompressorChoice, std::size_t> climb(const std::map<std::string, StepTime>& levels,
-                                               std::vector<StepTime> steps = {}) {
-  while (choose_by_waits(steps).why.empty()) steps.push_back(levels.at(choose_by_waits(steps).compressor));
-  return {choose_by_waits(steps), steps.size()};
-}
-
-TEST(AutoChoice, climbs_only_while_the_steps_wait) {
-  EXPECT_EQ(climb({{"none", {1, 0.04}}}).first.compressor, "none");
-  EXPECT_EQ(climb({{"none", {1.1, 0.1}}, {"int8", {1.02, 0.02}}}).first.compressor, "int8");
-  const auto [choice, steps] = climb({{"none", {7, 6}}, {"int8", {2.5, 1.5}}, {"int4", {1.75, 0.75}}});
-  EXPECT_EQ(choice.compressor, "int4");
-  EXPECT_NE(choice.why.find("4.00 times as fast"), std::string::npos) << choice.why;
-  EXPECT_EQ(steps, 9U);  // two steps at each of the expensive levels
-}
-
-TEST(AutoChoice, returns_to_the_last_level_that_has_helped) {
-  EXPECT_EQ(climb({{"none", {2, 1}}, {"int8", {2, 1}}}).first.compressor, "none");           // latency
-  EXPECT_EQ(climb({{"none", {1.1, 0.1}}, {"int8", {1.2, 0.05}}}).first.compressor, "none");  // encoding
-  EXPECT_EQ(climb({{"none", {2, 1}}, {"int8", {1.3, 0.2}}, {"int4", {1.4, 0.1}}}).first.compressor, "int8");
-}
-
-TEST(AutoChoice, ignores_a_slow_first_step_of_a_level) {
-  const std::map<std::string, StepTime> levels{{"none", {2, 1}}, {"int8", {1.1, 0.01}}};
-  const CompressorChoice choice = climb(levels, {{4, 2}, {2, 1}, {9, 8}}).first;
-  EXPECT_EQ(choice.compressor, "int8");
-  EXPECT_NE(choice.why.find("1.82 times as fast"), std::string::npos) << choice.why;
-}
-
 TEST(Trials, the_cost_of_a_compressor_has_its_ratio_on_that_many_ranks) {
   const CompressorCost int8 = compressor_cost("int8", 8);
   EXPECT_GT(int8.seconds_per_value, 0);

@@ -209,11 +209,40 @@ def test_audit_adds_no_wait_of_the_host(scripts, model):
     assert scripts.read("summary.json")["audit"]["steps"] >= 12
 
 
+@pytest.mark.parametrize("link_mb_s, is_exact", [(8, True), (1, False)], ids=["hidden", "exposed"])
+def test_auto_counts_only_the_waits_of_the_compute_stream(scripts, link_mb_s, is_exact):
+    """At 8 MB/s, the reduce-scatters take a tenth of a step, but only the last one is exposed."""
+    counts = f"""
+    from torch.distributed.fsdp import fully_shard
+    class Slow(torch.nn.Linear):
+        def forward(self, x):
+            return gpu.taking(45, super().forward(x))
+    net = torch.nn.Sequential(*(Slow(128, 128) for _ in range(8))).cuda()
+    for layer in *net, net:
+        fully_shard(layer, reshard_after_forward=False)
+    gpu.configure(order=gpu.CONCURRENT, link_mb_s={link_mb_s})
+    optimizer = torch.optim.SGD(net.parameters(), lr=0.1)
+    x, waits = torch.randn(16, 128).cuda(), 0
+    for step in range(22):
+        torch.cuda.synchronize()
+        before = gpu.counters()
+        (net(x) - x).square().mean().backward()
+        optimizer.step()
+        counted = gpu.counters(before)
+        waits += (counted["host_waits"] + counted["pacing_waits"]) * (step > 7 and step != 15)
+    torch.save(waits, f"cuda.{{rank}}")
+    """
+    scripts.write(START, counts)
+    assert train(scripts, ["compress.name=auto"], "cuda", 2) == [0, 0]
+    assert (re.findall(r"auto selects (\w+)", scripts.log) == ["none"]) == is_exact
+    assert ("% of the bytes" in scripts.log) != is_exact
+
+
 def test_auto_keeps_its_level_in_a_cuda_graph(scripts):
     captures = """
     gpu.configure(order=gpu.CONCURRENT)
-    from lockstep._base import auto_compression
-    auto_compression.ask_private = lambda *_: {"compressor": "int8", "why": ""}
+    from lockstep._base.auto_compression import Choice
+    Choice._decide = lambda *_: ("int8", 0, 1, True)
     x, stream = torch.randn(16, 67).cuda() + rank, torch.cuda.Stream()
     stream.wait_stream(torch.cuda.current_stream())
     with torch.cuda.stream(stream):

@@ -175,6 +175,7 @@ class Overview {
     const bool is_alarm = verdict.cause != "healthy" && verdict.cause != "unknown";
     if (!view_.simulated_link.empty())
       add("Network", words_of("simulated link of " + view_.simulated_link), " ");
+    add("Gradients", words_of(trainer::levels_text(status_.compression_levels)), " ");
     add("Verdict", words_of(verdict_text(verdict), is_alarm ? Style::yellow : Style::plain), " ");
     add("Lines", words_of(trainer::slow_lines_text(verdict)), " ");
     add("Settings", words_of(trainer::observations_text(verdict)), " ");

@@ -72,6 +72,10 @@ class Audit:
         is_turn = self.in_a_row > 0 or self.steps % PERIOD == 0
         return is_turn and bool(self.plan.label) and not is_capturing()
 
+    def is_full(self, share: Share, audits: int) -> bool:
+        """Returns whether a share has so many audits of the format's own bits."""
+        return self.steps > self.filled and share.audits >= audits
+
     def before(
         self, gradients: Mapping[str, Tensor], sizes: Mapping[str, int] | None = None
     ) -> None:

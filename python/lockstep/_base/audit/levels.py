@@ -8,7 +8,7 @@ import json
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import cast
+from typing import Any, cast
 
 import torch
 
@@ -23,7 +23,10 @@ from .audit import IN_A_ROW, Audit, Share
 SHARE_LIMIT = 0.35
 LOST_LIMIT = 0.04  # of a tensor's weights; the error share hides so small a part
 LAYER_NUMBER = r"(?<![^.])\d+(?=\.)"
-HEADROOM = 4  # the next level of `auto` has at least this many times the error share
+# int2 has kept the loss with these. With Muon it has not, and the audit does not see that.
+TAKE_INT2 = {torch.optim.SGD, torch.optim.Adam, torch.optim.AdamW}
+# `auto` takes int2 only after so many audits of int4, whose error share it at least doubles.
+PROBATION, HEADROOM = 4, 2
 
 
 @dataclass
@@ -35,6 +38,7 @@ class Findings:
     lost_weights: dict[str, float] = field(default_factory=dict)  # likewise, as fractions
     flagged: dict[str, str] = field(default_factory=dict)  # with their compressors from then on
     failure: str = ""
+    level: str = ""  # the latest of `auto`
 
     def add(self, name: str, share: float, lost: float) -> None:
         self.error_shares[name] = max(round(share, 4), self.error_shares.get(name, 0))
@@ -64,22 +68,33 @@ class Levels:
         audit: Audit,
         findings: Findings,
         say: Callable[[str], None],
-        feeds_optimizer: bool = True,
+        period: int = 0,
     ) -> None:
-        """`say` prints a line once for all ranks. The error share matters only to an optimizer
-        that takes the results as gradients, so the deltas of a rule get only the first check."""
+        """`say` prints a line once for all ranks. With a `period`, the exchange has the deltas of a
+        rule. They get only the first check, because the error share matters only to gradients."""
         self.setting, self.choice, self.audit = setting, choice, audit
-        self.findings, self.say, self.feeds_optimizer = findings, say, feeds_optimizer
+        self.findings, self.say, self.feeds_optimizer = findings, say, not period
+        self.exact_steps = -(-setting.exact_steps // max(period, 1))  # those that are left
+        choice.untimed = max(self.exact_steps - 1, 0)
+        self.optimizers: set[type] = set()  # the classes of those that take the gradients
         self.limits: dict[str, str] = {}  # the coarsest level that `auto` may use, by tensor
         self.cure: list[tuple[str, str]] = []  # the rules that the log has proposed
-        self.is_off = self.is_captured = False
+        self.is_captured = self.has_audited_int4 = False
+        self.overlaps = True  # with a compressor too
+
+    def resume(self, name: str, limits: Mapping[str, str]) -> None:
+        """Continues `auto` from an earlier level. DDP's first three steps may still be exact."""
+        self.choice.name, self.limits = name, dict(limits)
+        self.has_audited_int4 = name == "int2"
+        self.choice.untimed = self.exact_steps + 3 + self.plan.fill_steps
 
     @property
     def plan(self) -> CompressionPlan:
         """Returns the compressors that are in use now."""
-        if self.is_off:
-            return self.setting.exact
-        name, levels = self.choice.name, self.setting.levels
+        return self.setting.exact if self.choice.is_off else self._plan_at(self.choice.name)
+
+    def _plan_at(self, name: str) -> CompressionPlan:
+        levels = self.setting.levels
         finer = [
             (tensor.replace("=", "?"), level)
             for tensor, level in self.limits.items()
@@ -87,16 +102,29 @@ class Levels:
         ]
         return self.setting._replace(name=name, rules=[*self.setting.rules, *finer])
 
+    def _costs(self, parameters: Mapping[str, torch.Tensor]) -> list[dict[str, Any]]:
+        """Returns the fields of a LevelCost for each level that `auto` may select."""
+        clock, costs = self.choice.clock, []
+        takes_int2 = self.has_audited_int4 and self.optimizers and self.optimizers <= TAKE_INT2
+        for name in self.setting.levels:
+            if name != "int2" or (takes_int2 and not self.setting.rounds_per_hop):
+                plan = self._plan_at(name)
+                share, values = plan.share(parameters, clock.width)
+                cpu_values = values if clock.device.type == "cpu" else 0
+                overlaps = not plan.label or (self.overlaps and plan.overlap)
+                costs.append({"share": share, "cpu_values": cpu_values, "overlaps": overlaps})
+        return costs
+
     def turn_off(self, reason: str) -> None:
         self.say(f"warning: {self.plan.label or 'compression'} is turned off, because {reason}")
-        self.is_off = self.choice.is_final = True
-        self.choice.name = "none"
+        self.choice.is_off = True
 
-    def end_step(self, counts: bool = True) -> bool:
-        """Collective. Returns whether `plan` has changed. Only a pass that `counts` is a step for
-        `auto`. Nothing changes after the capture of a CUDA graph, which uses the buffers."""
+    def end_step(self, parameters: Mapping[str, torch.Tensor], counts: bool = True) -> bool:
+        """Collective. Returns whether `plan` has changed. Only a pass that `counts` is one of the
+        exact steps. Nothing changes after the capture of a CUDA graph, which uses the buffers."""
         if is_capturing() and not self.is_captured:
-            self.is_captured = self.choice.is_final = True
+            self.is_captured = True
+            self.choice.stop()
             self.say(
                 f"the CUDA graph keeps compress.name={self.audit.plan.name}, and is not audited"
             )
@@ -104,10 +132,12 @@ class Levels:
             self.audit.restart(self.setting.exact, {})
             return False
         before, evaluated = self.plan, self.audit.evaluated
-        # A tensor must not reach a coarser level before the audit has seen it at this one.
-        shares = self.audit.end_step(waits=counts and self.choice.end_step())
+        if counts:
+            self.exact_steps = max(self.exact_steps - 1, 0)
+        # A new exchange drops the unfinished audits, so a change waits for them.
+        shares = self.audit.end_step(waits=self.choice.end_step(lambda: self._costs(parameters)))
         self.findings.steps += self.audit.evaluated - evaluated
-        if self.audit.failure and not self.is_off:
+        if self.audit.failure and not self.choice.is_off:
             self.findings.failure = self.audit.failure
             self.turn_off(
                 f"{self.audit.failure}; training continues uncompressed, but the earlier steps "
@@ -116,8 +146,12 @@ class Levels:
         elif shares and self.feeds_optimizer:
             self._limit(shares)
         self.findings.flagged.update(self.limits)
-        if self.plan != before:  # a new exchange sends more bytes at first
-            self.choice.untimed = max(self.choice.untimed, self.plan.fill_steps)
+        if self.plan != before:  # a new exchange allocates, and sends more bytes at first
+            is_on_probation = self.plan.normalised and not self.has_audited_int4
+            audits = PROBATION if is_on_probation else 0
+            self.choice.untimed = self.exact_steps + max(self.plan.fill_steps + audits, 1)
+        if self.setting.levels:
+            self.findings.level = self.plan.name
         return self.plan != before
 
     def _limit(self, shares: Mapping[str, Share]) -> None:
@@ -135,8 +169,10 @@ class Levels:
             elif is_bad:
                 self.limits[name] = levels[levels.index(compressor) - 1]
                 moved[name] = share
-            elif compressor != levels[-1] and share.mean > SHARE_LIMIT / HEADROOM:
-                self.limits[name] = compressor
+            elif compressor == self.choice.name == "int4" and self.audit.is_full(share, PROBATION):
+                self.has_audited_int4 = True
+                if share.mean > SHARE_LIMIT / HEADROOM:
+                    self.limits[name] = compressor
         if moved and self.choice.name != "none":
             finer = " or ".join(sorted({self.limits[name] for name in moved}))
             self.say(f"compress.name=auto takes a finer level, {finer}, for {_harm(moved)}")

@@ -65,7 +65,7 @@ class Links(abc.ABC):
 
     @abc.abstractmethod
     def send_deltas(self, deltas: Tensors) -> float:
-        """Collective across groups. Averages fp32 tensors in place with the job's compressor, and
+        """Collective over all ranks. Averages fp32 tensors in place with the job's compressor, and
         returns the share of the uncompressed bytes that it has sent."""
 
     @abc.abstractmethod
@@ -99,8 +99,8 @@ class Links(abc.ABC):
         own_bytes = sum(
             each.numel() * max(each.itemsize, 4) for each in shares[self.member].values()
         )
-        if shares[self.member] and compresses:
-            if self.planned != list(shares[self.member]):
+        if compresses:  # also without a share, because all ranks take part in `auto`
+            if shares[self.member] and self.planned != list(shares[self.member]):
                 self.planned = list(shares[self.member])
                 self.plan(shares[self.member])
             sent = self.send_deltas(shares[self.member])

@@ -54,10 +54,12 @@ class Average:
         owner: object,
         period: int = 0,
         scatters: bool = False,
+        model: Sequence[int] = (),
     ) -> None:
         """Collective over the group. Once `owner` is gone, the next model of the group releases
         this one. With a `period`, it averages the deltas of a rule. If it `scatters`, the owner
-        sends the gradients itself, and each rank receives a shard."""
+        sends the gradients itself, and each rank receives a shard. Under `auto`, this and
+        end_step() are collective over all ranks of the `model`."""
         self.context, self.owner, self.scatters = context, weakref.ref(owner), scatters
         self.members = members = dist.get_process_group_ranks(process_group)
         nodes, setting = context.nodes(), context.options.compression
@@ -69,18 +71,19 @@ class Average:
         settings = {**PATIENT, **for_library(context.options.settings)}
         self.group = context.groups.connect(members, settings, name="compression")
         self.key = context.stored.key_of(members, len(set(nodes)))
-        name = context.stored.choices.get(self.key, setting.name)
-        exact_steps = math.ceil(setting.exact_steps / max(period, 1))
-        self.choice = Choice(name, self.group, exact_steps, context.note_once)
+        self.deciders, self.layout = self.group, (members, list(model))
+        if setting.levels and len(model) > len(members):
+            self.deciders = context.groups.connect(sorted(model), settings, name="compression")
+        self.choice = Choice(setting.name, self.deciders, self._sum, context.directory.print)
+        self.clock = self.choice.clock
         self.audit = Audit(self._sum, ranks.size, ranks.rank if scatters else None)
-        self.levels = Levels(
-            setting, self.choice, self.audit, context.findings, self._say, not period
-        )
-        self.levels.limits = dict(context.stored.choices.get(f"limits of {self.key}", {}))
-        if name != setting.name:
-            context.note_once(
-                f"compress.name=auto keeps {name}, which an earlier launch has selected"
-            )
+        self.levels = Levels(setting, self.choice, self.audit, context.findings, self._say, period)
+        self.levels.optimizers = context.stored.optimizer_types
+        if context.stored.choices:
+            name, limits = self.deciders.broadcast_object(context.stored.choice(self.key))
+            if name in setting.levels:
+                self.levels.resume(name, limits)
+                context.note_once(f"compress.name=auto starts from {name}, as it was at the stop")
         # The stored state is valid only for the weights that the first optimizer step finds.
         self.awaits_state = context.stored.has_state and context.stored.optimizer is None
         self.is_restored = not context.stored.has_state
@@ -122,11 +125,11 @@ class Average:
     @property
     def is_settled(self) -> bool:
         """Returns whether `plan` is the one that the settings lead to."""
-        return self.choice.is_final and self.plan == self.levels.plan
+        return self.choice.is_settled and self.plan == self.levels.plan
 
     def _update(self) -> None:
         """Sets `plan`, which has the compressors in use."""
-        is_exact = self.choice.exact_steps or self.awaits_state
+        is_exact = self.levels.exact_steps or self.awaits_state
         self.plan = self.levels.setting.exact if is_exact else self.levels.plan
 
     def begin(self, tensors: Tensors) -> None:
@@ -228,18 +231,18 @@ class Average:
 
     def end_step(self, parameters: Tensors, gradients: Tensors, counts: bool = True) -> bool:
         """Collective. Returns whether `plan` has changed, in which case there is no exchange. If
-        the audit fails, it makes the given replicas equal. See Levels.end_step() for `counts`."""
+        the audit fails, it makes replicas with `gradients` equal. See Levels.end_step() for `counts`."""
         stored, before = self.context.stored, self.plan
         if self.is_new:
             self.is_new = False
             self._release_abandoned()
         self.steps += 1
-        if self.levels.end_step(counts) and self.audit.failure and parameters:
+        if self.levels.end_step(parameters, counts) and self.audit.failure and gradients:
             make_replicas_equal(self.group, parameters, gradients, self.context.directory.step)
         if self.awaits_state:  # under join(), a rank may make no step
             self.awaits_state = not any(self.group.allgather_object(stored.optimizer is not None))
-        if self.choice.is_final and self.levels.setting.name == "auto" and not self.levels.is_off:
-            self.context.note_noise(self.choice.name)
+        if self.levels.setting.levels and not self.choice.is_off:
+            self.context.note_noise(self.choice.name.replace("int2", "int4"))
             stored.keep_choice(self.key, self.choice.name, self.levels.limits)
         if not self.levels.is_captured:
             self._update()
@@ -248,31 +251,29 @@ class Average:
             self.begin({})
         elif self.steps == self.plan.fill_steps:
             self._restart_count()
-        elif (
-            self.choice.is_final
-            and self.steps >= self.plan.fill_steps + MEASURED_STEPS
-            and not self.reported
-        ):
+        elif self.steps == self.plan.fill_steps + MEASURED_STEPS:
             self.report()
         return self.plan != before
 
     def _release_abandoned(self) -> None:
         """Collective. Releases the earlier models of this group that all its ranks have dropped.
         The garbage collector cannot do it, because closing a connection is collective."""
-        earlier = [e for e in self.context.averages if e.members == self.members and e is not self]
+        earlier = [e for e in self.context.averages if e.layout == self.layout and e is not self]
         if not earlier:
             return
         if any(each.owner() is not None for each in earlier):
             gc.collect()  # FSDP2 models are in reference cycles
-        dropped = self.group.allgather_object({e.key for e in earlier if e.owner() is None})
-        for each in earlier:
-            if all(each.key in keys for keys in dropped):
+        dropped = self.deciders.allgather_object([e.owner() is None for e in earlier])
+        for each, *flags in zip(earlier, *dropped):
+            if all(flags):
                 each.release()
 
     def release(self) -> None:
         """Collective. Frees the exchange and its connection."""
         self._free()
-        self.context.groups.disconnect(self.group)
+        self.choice.flush()
+        for group in dict.fromkeys([self.group, self.deciders]):
+            self.context.groups.disconnect(group)
         self.context.averages.remove(self)
 
     def share(self) -> float:

@@ -62,6 +62,8 @@ class Hook:
         if gradients:
             self.gradients.update(gradients)
             self.buckets.append(gradients)
+            self.average.clock.overlap(self.device)
+            self.average.clock.add(buffer)
         if compressible and planned:
             result: torch.futures.Future[torch.Tensor] = torch.futures.Future()
             self.waiting.append((result, buffer))
@@ -100,10 +102,10 @@ class Hook:
     def _end_step(self) -> None:
         """Hands the averaged buckets back to DDP. It also plans the next exchange, if needed."""
         average = self.average
-        with average.choice.waiting(self.device):
+        with average.clock.waiting(self.device):
             if average.exchange is not None:
                 average.send(self.gradients, complete=True)
-            for work in () if average.choice.is_final else self.exact:
+            for work in self.exact if average.clock.is_on else ():
                 work.wait()
         average.end_step(self.parameters, self.gradients)
         self.steps += 1

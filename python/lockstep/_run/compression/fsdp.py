@@ -7,7 +7,6 @@ stays exact. Without replicas, it applies to the reduce-scatter.
 from __future__ import annotations
 
 import contextlib
-import itertools
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -16,6 +15,7 @@ import torch.distributed as dist
 
 from ..._base import torch_private
 from ..._base import torch_private_fsdp as private
+from ..._base.step_clock import StepClock
 from .. import patches
 from ..distributed import sharding
 from ..distributed.context import Context
@@ -23,6 +23,7 @@ from .average import COMPRESSIBLE, Average, in_buckets
 from .reduce_scatter import ReduceScatter
 
 _context: Context | None = None  # for compress_replicas(); set if the job compresses
+_in_pass: dict[StepClock, Any] = {}  # the clocks of a GPU's backward pass, and its compute stream
 
 
 class Replicas:
@@ -33,8 +34,9 @@ class Replicas:
     low-rank compressors need, and one connection serves all layers.
     """
 
-    def __init__(self, context: Context, group: Any) -> None:
-        self.average = Average(context, group, self)
+    def __init__(self, context: Context, group: Any, model: list[int]) -> None:
+        self.average = Average(context, group, self, model=model)
+        self.average.levels.overlaps = False
         self.pending = False
         # These are FSDP's records of the parameters, because to_empty() and loading replace the
         # tensors.
@@ -46,12 +48,13 @@ class Replicas:
     def allreduce(self, tensors: list[torch.Tensor], options: Any) -> Any:
         """Defers the all-reduce of a layer. torch.distributed.all_reduce() calls this method."""
         self.pending = True
+        self.average.clock.add(*tensors)
         if self.average.plan.label:
             if options.reduceOp != dist.ReduceOp.AVG:
                 tensors[0].mul_(self.size())  # so that the later average is the sum
             return None
         # Without a compressor from `auto`, the transfer overlaps the pass, on FSDP's own stream.
-        with self.average.choice.waiting(tensors[0].device):
+        with self.average.clock.blocking(tensors[0].device):
             work = self.average.ranks.group.allreduce(tensors, options)
             if work is not None:
                 work.wait()
@@ -67,7 +70,7 @@ class Replicas:
         gradients = {name: each.grad for name, each in parameters.items() if each.grad is not None}
         if self.average.plan.label:
             self._send(gradients)
-        self.average.end_step(parameters, gradients)
+        self.average.end_step({name: parameters[name] for name in gradients}, gradients)
 
     def _send(self, gradients: dict[str, Any]) -> None:
         shards = {name: each.to_local() for name, each in gradients.items()}
@@ -78,7 +81,7 @@ class Replicas:
         if self.average.exchange is None or shards.keys() - self.average.sizes.keys():
             self.average.create(in_buckets(shards))
         first = private.fsdp_parameter(next(iter(self.parameters.values())))
-        with self.average.choice.waiting(first.device):
+        with self.average.clock.waiting(first.device):
             self.average.send(shards, complete=True)
 
 
@@ -129,7 +132,8 @@ def _compress(context: Context, model: torch.nn.Module) -> None:
     for layer, group in _layers_to_compress(context, layers):
         ranks = group.replicas or group.shards
         if ranks not in stand_ins:
-            stand_ins[ranks] = (Replicas if group.replicas else ReduceScatter)(context, ranks)
+            mesh = private.fsdp_parameter(group.records[0]).device_mesh.mesh.flatten().tolist()
+            stand_ins[ranks] = (Replicas if group.replicas else ReduceScatter)(context, ranks, mesh)
         known = stand_ins[ranks].parameters
         for record in group.records:
             # FSDP names its records at the first pass, unless the model is unsharded then.
@@ -141,8 +145,29 @@ def _compress(context: Context, model: torch.nn.Module) -> None:
             private.replace_fsdp_replicas(layer, stand_ins[ranks])
         else:
             layer.set_custom_reduce_scatter(stand_ins[ranks])
-    for each, layer in itertools.product(stand_ins.values(), layers):
-        private.after_fsdp_backward(layer, each.after_backward)
+    for layer in layers:
+        for callback in _in_pass.clear, *(each.after_backward for each in stand_ins.values()):
+            private.after_fsdp_backward(layer, callback)
+
+
+def _before_reduce(records: list[Any], gradients: list[Any], *arguments: object, **named: object) -> None:
+    """Notes a call of FSDP's foreach_reduce(), whose records omit the unused parameters."""
+    for each in *arguments, *named.values():
+        if isinstance(each, ReduceScatter):
+            each.records = records
+        if isinstance(each, (Replicas, ReduceScatter)) and gradients[0].is_cuda:
+            each.average.clock.overlap(gradients[0].device)
+            _in_pass[each.average.clock] = torch.cuda.current_stream(gradients[0].device)
+
+
+def _time_wait(wait_event: Callable[[Any, Any], None], stream: Any, event: Any) -> None:
+    """Times the waits of the compute stream for FSDP's streams. Those for all-gathers count too,
+    because they queue up after the gradients."""
+    with contextlib.ExitStack() as timers:
+        for clock, compute in _in_pass.items():
+            if stream == compute == torch.cuda.current_stream(compute.device):
+                timers.enter_context(clock.waiting(compute.device))
+        wait_event(stream, event)
 
 
 def compress_replicas(model: torch.nn.Module) -> None:
@@ -173,7 +198,9 @@ def install(context: Context) -> None:
     def patch() -> None:
         with contextlib.suppress(KeyError, AttributeError):  # FSDP2 is there from PyTorch 2.6 on
             patches.wrap(patches.FSDP_START, initialise_and_prepare)
-            patches.precede(patches.FSDP_REDUCE, ReduceScatter.before_reduce)
+            patches.precede(patches.FSDP_REDUCE, _before_reduce)
+            if context.options.compression.levels:
+                patches.wrap(patches.STREAM_WAIT, _time_wait)
             if within_nodes is not None:
                 patches.wrap(f"{patches.FSDP}.fully_shard", within_nodes.shard)
 

@@ -53,25 +53,18 @@ class ReduceScatter:
     It has no error feedback, because the residuals would be as large as the unsharded model.
     """
 
-    def __init__(self, context: Context, group: Any) -> None:
+    def __init__(self, context: Context, group: Any, model: list[int]) -> None:
         self.context = context
-        self.average = Average(context, group, self, scatters=True)
+        self.average = Average(context, group, self, scatters=True, model=model)
         self.parameters: dict[str, Any] = {}  # FSDP's records
         self.records: list[Any] = []  # those of the next call
         self.pending = False
         self.stream: Any = None  # FSDP's, on a GPU
-        self.step = -1  # of the last pass; only the first pass of a step counts for `auto`
+        self.step = -1  # of the last pass; only the first pass of a step counts as an exact step
 
     @functools.cached_property
     def names(self) -> dict[int, str]:
         return {id(record): name for name, record in self.parameters.items()}
-
-    @staticmethod
-    def before_reduce(records: list[Any], *arguments: object, **_: object) -> None:
-        """Notes the parameters of a call of FSDP's foreach_reduce(), which omits unused ones."""
-        for each in arguments:
-            if isinstance(each, ReduceScatter):
-                each.records = records
 
     @staticmethod
     def allocate(size: Sequence[int], *, dtype: torch.dtype, device: torch.device) -> Tensor:
@@ -88,7 +81,8 @@ class ReduceScatter:
         average, records = self.average, self.records
         self.pending, self.records = True, []
         average.exact_bytes += input_tensor.nbytes
-        with average.choice.waiting(input_tensor.device), self.context.groups.own_traffic():
+        average.clock.add(input_tensor, share=0.5)
+        with average.clock.blocking(input_tensor.device), self.context.groups.own_traffic():
             if average.plan.label and records:
                 with torch_private.without_autocast():
                     self._reduce(records, output_tensor, input_tensor, op)
@@ -135,4 +129,8 @@ class ReduceScatter:
             torch.cuda.current_stream(self.stream.device).wait_stream(self.stream)
         if self.pending:
             self.pending, before, self.step = False, self.step, self.context.directory.step
-            self.average.end_step({}, {}, counts=before != self.step)
+            parameters = {
+                name: private.fsdp_parameter(each) for name, each in self.parameters.items()
+            }
+            trained = {name: each for name, each in parameters.items() if each.requires_grad}
+            self.average.end_step(trained, {}, counts=before != self.step)

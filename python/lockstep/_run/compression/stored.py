@@ -46,6 +46,7 @@ class Stored(Observer):
         self.path = Path(directory.path, COMPRESSOR_STATE_FILE.format(directory.rank))
         self.source = directory.left_at_stop(self.path.name) if is_own else None
         self.optimizer: Optimizer | None = None  # the first that has stepped
+        self.optimizer_types: set[type] = set()
         self.codecs: list[dict[str, Any]] = []  # the stored states that no exchange has taken
         self.is_restored = False
         if options.compression.name == "auto":
@@ -59,6 +60,9 @@ class Stored(Observer):
         self.exchanges[str(members)] += 1
         return f"exchange {self.exchanges[str(members)] - 1} of ranks {members} on {nodes} nodes"
 
+    def choice(self, key: str) -> tuple[str, dict[str, str]]:
+        return self.choices.get(key, ""), self.choices.get(f"limits of {key}", {})
+
     def keep_choice(self, key: str, name: str, limits: dict[str, str]) -> None:
         changed = {key: name, f"limits of {key}": dict(limits)}
         if self.directory.rank == 0 and not changed.items() <= self.choices.items():
@@ -67,6 +71,7 @@ class Stored(Observer):
                 write_json(Path(self.directory.path, COMPRESSORS_FILE), self.choices)
 
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
+        self.optimizer_types.add(type(optimizer))
         if self.optimizer is not None or not self.is_own:
             return
         self.optimizer = optimizer

@@ -39,10 +39,7 @@ class Context:
         """Collective. Reports and stores what the exchanges have done, and returns fields of
         summary.json."""
         for each in self.averages:
-            if not each.choice.is_final:
-                self.note_once(
-                    f"compress.name=auto was still trying {each.choice.name} when the script ended"
-                )
+            each.choice.flush()
             each.report()
         self.stored.finish(
             stopped, [state for each in self.averages for state in each.state_dicts()]
@@ -55,7 +52,8 @@ class Context:
             None, self.groups.world.allgather_object(self.findings if has_news else None)
         ):
             self.findings.merge(other)
-        return {**fields, "audit": asdict(self.findings)} if self.findings.steps else fields
+        audit = {key: value for key, value in asdict(self.findings).items() if key != "level"}
+        return {**fields, "audit": audit} if self.findings.steps else fields
 
     def note_noise(self, name: str) -> None:
         if name in NOISY:

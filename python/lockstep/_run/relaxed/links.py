@@ -31,7 +31,7 @@ class TorchLinks(Links):
             [ranks[first : first + self.members] for first in ranks[:: self.members]]
         )
         self.across = self._own_group([ranks[each :: self.members] for each in range(self.members)])
-        self.deltas = Average(context, self.across, self, rule.period) if self.groups > 1 else None
+        self.deltas = Average(context, self.across, self, rule.period, model=list(ranks)) if self.groups > 1 else None
         self.has_averaged = False
         # The models since the last synchronisation, by id(), and the buffers that DDP leaves out.
         self.modules: dict[int, tuple[nn.Module, set[str]]] = {}
@@ -60,10 +60,12 @@ class TorchLinks(Links):
 
     def send_deltas(self, deltas: Tensors) -> float:
         assert self.deltas is not None
-        with self.deltas.choice.waiting(self.device):
-            self.deltas.send(deltas, complete=True)
+        if deltas:
+            self.deltas.clock.add(*deltas.values())
+            with self.deltas.clock.waiting(self.device):
+                self.deltas.send(deltas, complete=True)
         share = self.deltas.share()
-        if self.deltas.end_step({}, {}):
+        if self.deltas.end_step(deltas, {}) and deltas:
             self.violation = DIFFERENT if self.deltas.audit.failure == DIFFERENT else ""
             self.plan(deltas)
         return share

@@ -13,6 +13,7 @@ from ..distributed.groups import ranks_per_node
 
 WORTHWHILE_SHARE = 0.1  # of the run time, as in trainer/bottleneck/rule.h
 AUTO = "--set compress.name=auto compresses if that is faster"
+MILD = ("none", "bf16", "fp16", "int8")  # `auto` can send less than these
 
 
 def _for_fsdp(context: Context, parameters: list[Any]) -> list[str]:
@@ -45,11 +46,11 @@ def _for_rule(rule: LocalSteps, compresses: bool, is_on_gpu: bool) -> list[str]:
     return advice
 
 
-def _for_ddp(context: Context, is_on_gpu: bool) -> list[str]:
-    """Returns the advice for DDP. On CPUs, the verdict adds a compressor that it has measured."""
+def _for_ddp(context: Context) -> list[str]:
+    """Returns the advice for DDP, with a rule only if the compressors are used up."""
+    if context.options.compression.name in MILD:
+        return [AUTO]
     advice = []
-    if is_on_gpu and not context.options.compression.label:
-        advice.append(AUTO)
     nodes = len(set(context.nodes()))
     if nodes > 1 and ranks_per_node(context.nodes()):
         groups = "" if nodes == 2 else f" --set sync.hybrid.groups={nodes}"
@@ -67,7 +68,7 @@ def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -
     if rule := next(iter(rules()), None):
         advice = _for_rule(rule, bool(context.options.compression.label), is_on_gpu)
     elif has_plain_ddp:
-        advice = _for_ddp(context, is_on_gpu)
+        advice = _for_ddp(context)
     elif sharded := [each for each in parameters if hasattr(each, "device_mesh")]:
         advice = _for_fsdp(context, sharded)
     return "; ".join(advice)

@@ -37,6 +37,7 @@ from .waits import Waits
 WARM_UP_STEPS = 3
 ROUNDS_PER_UPDATE = 12  # rounds of supervision, about 3 s
 MOSTLY = 0.9
+MOST_LEVELS = 32
 
 
 def _script_directory() -> str:
@@ -100,6 +101,7 @@ class Monitor(Observer):
         self.to_skip = WARM_UP_STEPS - 1
         self.facts: dict[str, object] = {}
         self.status: dict[str, object] = {}  # fields of status.json
+        self.levels: list[tuple[int, str]] = []  # those of `auto`, each with its first step
         self.restart = restart
         if (job_end := os.environ.get("SLURM_JOB_END_TIME", "")).isdecimal():
             self.status["deadline_s"] = int(job_end)
@@ -126,6 +128,9 @@ class Monitor(Observer):
         is_power_of_two = step & (step - 1) == 0
         if is_power_of_two:
             self.waits.gpu.follow(device_of(optimizer))
+        level = self.communication.findings.level
+        if level and level != (self.levels or [(0, "")])[-1][1]:
+            self.levels = [*self.levels[-MOST_LEVELS:], (step + 1 if self.levels else 1, level)]
         if self.timeline.failure or not self.is_installed:
             return
         if step == 1:
@@ -169,7 +174,8 @@ class Monitor(Observer):
         """Collective, after the script. Returns fields of summary.json."""
         self.timeline.thread = 0
         self.sampler.stop()
-        return self._update(last=True, prints=prints)
+        fields = self._update(last=True, prints=prints)
+        return {**fields, "compression_levels": self.levels} if self.levels else fields
 
     def _update(self, last: bool, prints: bool = True) -> dict[str, Any]:
         """Collective. Passes the new steps to the diagnosis, and returns fields of summary.json."""
@@ -182,6 +188,7 @@ class Monitor(Observer):
         knows_wait = self.waits.seen if self.timeline.stream is None else self.waits.seen_gradients
         if save := self.restart.latest_save():
             self.status["checkpoint"] = save
+        self.status["compression_levels"] = self.levels
         request = dict(
             self.facts,
             knows_data=any(self.phases.training_loader),

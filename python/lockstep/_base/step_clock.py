@@ -1,0 +1,137 @@
+"""Times the steps of an exchange for compress.name=auto, as comm/compress/auto_choice.h defines.
+
+A *mark* is the host's time, or on a GPU an event of the compute stream, which is read later.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+import torch
+
+from .audit.sampling import AllReduce
+from .stepping import is_capturing
+
+LARGEST_PROBE_BYTES = 32 << 20
+
+
+def _seconds(began: Any, ended: Any) -> float:
+    return float(ended - began if isinstance(ended, float) else began.elapsed_time(ended) / 1e3)
+
+
+@dataclass
+class Step:
+    """The marks of one step."""
+
+    began: Any = None
+    first_bucket: Any = None
+    ended: Any = None
+    waits: list[tuple[Any, Any]] = field(default_factory=list)
+    sizes: list[int] = field(default_factory=list)  # the bytes of the buckets, as all-reduces
+    level: str = ""  # empty if the step is not typical of any
+    probe: dict[str, Any] = field(default_factory=dict)  # that which precedes it
+    probe_marks: list[Any] = field(default_factory=list)
+
+    def read(self) -> dict[str, Any]:
+        """Returns the fields of a StepTime, with "level" and those of a LinkProbe in "probe"."""
+        times: dict[str, Any] = {"level": self.level, "probe": self.probe}
+        if self.probe:
+            marks = self.probe_marks
+            self.probe["latency_s"], self.probe["bulk_s"] = map(_seconds, marks, marks[1:])
+        if self.sizes:
+            wait_s = sum(_seconds(*each) for each in self.waits)
+            overlap_s = _seconds(self.first_bucket, self.ended) if self.first_bucket else 0
+            times.update(
+                step_s=_seconds(self.began, self.ended),
+                wait_s=wait_s,
+                hidden_s=max(overlap_s - wait_s, 0),
+                last_share=self.sizes[-1] / max(sum(self.sizes), 1) if overlap_s else 1,
+            )
+        return times
+
+
+class StepClock:
+    """Does nothing unless `is_on`. The current stream must be the compute stream."""
+
+    def __init__(self, is_on: bool) -> None:
+        self.is_on = is_on
+        self.device = torch.device("cpu")
+        self.step = Step()
+        self.ended: list[Step] = []
+        self.width = 4  # the bytes of a gradient value
+        self.bytes = 0  # of the last step
+
+    def _mark(self) -> Any:
+        if self.device.type != "cuda":
+            return time.monotonic()
+        return torch.cuda.current_stream(self.device).record_event(
+            torch.cuda.Event(enable_timing=True)
+        )
+
+    def _start(self, device: torch.device) -> bool:
+        """Returns whether the step is timed. A first step begins with its exchange."""
+        if not self.is_on or is_capturing():
+            return False
+        if self.step.began is None or device != self.device:
+            self.device, self.ended = device, [Step() for _ in self.ended]
+            self.step = Step(began=self._mark(), sizes=self.step.sizes)
+        return True
+
+    def overlap(self, device: torch.device) -> None:
+        """Notes that a bucket is ready, and that the computation continues during its transfer."""
+        if self._start(device) and self.step.first_bucket is None:
+            self.step.first_bucket = self._mark()
+
+    def add(self, *bucket: torch.Tensor, share: float = 1) -> None:
+        """Notes a transfer that costs this share of an all-reduce of these tensors."""
+        if self.is_on and bucket:
+            self.step.sizes.append(int(share * sum(each.nbytes for each in bucket)))
+            self.width = bucket[0].itemsize
+
+    @contextlib.contextmanager
+    def waiting(self, device: torch.device) -> Iterator[None]:
+        """Times a block in which the host, or a GPU's current stream, waits for the exchange."""
+        began = self._mark() if self._start(device) else None
+        yield
+        if began is not None:
+            self.step.waits.append((began, self._mark()))
+
+    def blocking(self, device: torch.device) -> contextlib.AbstractContextManager[None]:
+        """Times a transfer that blocks a CPU, but that a GPU runs on another stream."""
+        return contextlib.nullcontext() if device.type == "cuda" else self.waiting(device)
+
+    def end_step(self, level: str) -> None:
+        self._start(self.device)
+        self.step.level, self.step.ended = level, self._mark()
+        self.bytes = sum(self.step.sizes)
+        self.ended.append(self.step)
+        self.step = Step(began=self.step.ended)
+
+    def probe(self, share: float, all_reduce: AllReduce) -> None:
+        """Collective. Times an exact all-reduce of about this share of a step's bytes."""
+        if not self.bytes:
+            return
+        size = min(max(int(share * self.bytes) // 4, 1), LARGEST_PROBE_BYTES // 4)
+        values, step = torch.zeros(size, dtype=torch.float32, device=self.device), self.step
+        for each in values[:1], values[:1], values:  # the first one only aligns the ranks
+            if (work := all_reduce(each)) is not None:
+                work.wait()
+            step.probe_marks.append(self._mark())
+        is_largest = share >= 1 or values.nbytes == LARGEST_PROBE_BYTES
+        step.probe = {"share": values.nbytes / self.bytes, "is_largest": is_largest}
+        step.began = step.probe_marks[-1]
+
+    def read(self, waits: bool) -> list[dict[str, Any]]:
+        """Returns the times of the ended steps that the GPU has completed, or all if it `waits`."""
+        times = []
+        for step in self.ended:
+            if isinstance(step.ended, torch.cuda.Event) and not step.ended.query():
+                if not waits:
+                    break
+                step.ended.synchronize()
+            times.append(step.read())
+        return times

@@ -1,0 +1,215 @@
+// AutoChoice on simulated trainings. The simulation sends each bucket through a queue, and shares no formula
+// with the prediction.
+#include "comm/compress/auto_choice.h"
+
+#include <gtest/gtest.h>
+
+#include <algorithm>
+#include <cmath>
+#include <functional>
+#include <iostream>
+#include <random>
+
+namespace lockstep::comm::auto_choice_test {
+namespace {
+
+constexpr std::array kShares{1.0, 0.252, 0.127, 0.065};
+constexpr int kSteps = 1000, kRanks = 4;
+
+struct Job {
+  double compute_s = 0.2;
+  std::function<double(int)> transfer_s = [](int) { return 0.2; };  ///< of all uncompressed buckets
+  double latency_s = 5e-5, encode_s = 0;
+  double unknown_s = 0;  ///< a cost of compressing of which AutoChoice is not told
+  double backward = 0.65, last_bucket = 0.2;
+  int buckets = 5;
+  double variation = 0, straggling = 0, growth = 0;
+  int slow_steps = 0;
+  std::uint64_t seed = 1;
+};
+
+struct Outcome {
+  double total_s = 0;
+  std::vector<std::size_t> levels;
+  std::vector<std::string> notes;
+  [[nodiscard]] int changes() const {
+    int count = 0;
+    for (std::size_t i = 1; i < levels.size(); ++i) count += levels[i] != levels[i - 1] ? 1 : 0;
+    return count;
+  }
+};
+
+class Training {
+ public:
+  explicit Training(const Job& job) : job_(job), random_(job.seed), noise_(job.seed + 1) {}
+
+  /// The times of the slowest rank, which waits least.
+  StepTime step(int number, std::size_t level) {
+    double compute_s = 0;
+    for (int rank = 0; rank < kRanks; ++rank)
+      compute_s = std::max(compute_s, 1 + job_.straggling * uniform(random_) * uniform(random_));
+    compute_s *= job_.compute_s * (1 + job_.variation * (2 * uniform(random_) - 1));
+    compute_s *= 1 + job_.growth * number / kSteps;
+    const double backward_s = job_.backward * compute_s;
+    const double link_s = job_.transfer_s(number) * kShares.at(level) * (0.9 + 0.2 * uniform(random_));
+    const double last = job_.buckets == 1 ? 1 : job_.last_bucket;
+    double done_s = 0;
+    for (int bucket = 1; bucket <= job_.buckets; ++bucket) {
+      const double share = bucket == job_.buckets ? last : (1 - last) / (job_.buckets - 1);
+      done_s = std::max(done_s, backward_s * bucket / job_.buckets) + share * link_s + job_.latency_s;
+    }
+    const double wait_s = done_s - backward_s + (level > 0 ? job_.unknown_s : 0) + last * encode_s(level);
+    const double pause_s = (number < job_.slow_steps ? 10 : 0) + (number % 200 == 199 ? 20 : 0);
+    return {compute_s + pause_s * job_.compute_s + wait_s + (1 - last) * encode_s(level), wait_s,
+            backward_s * (1 - 1.0 / job_.buckets), last};
+  }
+
+  LinkProbe probe(int number, double share) {
+    const auto noisy = [&](double seconds) { return seconds * (0.9 + 0.25 * uniform(noise_)); };
+    LinkProbe probe{noisy(job_.latency_s), noisy(job_.latency_s + share * job_.transfer_s(number)), share,
+                    share >= 1, {}};
+    for (std::size_t level = 0; level < kShares.size(); ++level)
+      probe.levels.push_back({kShares.at(level), noisy(encode_s(level))});
+    return probe;
+  }
+
+ private:
+  static double uniform(std::mt19937_64& random) { return static_cast<double>(random() >> 11) * 0x1p-53; }
+  [[nodiscard]] double encode_s(std::size_t level) const {
+    return job_.encode_s * static_cast<double>(std::min<std::size_t>(level, 2));
+  }
+
+  const Job& job_;
+  std::mt19937_64 random_, noise_;
+};
+
+/// As in a script, the first two steps are exact, and a normalised format begins with eight steps of 8 bits.
+double fixed_total_s(const Job& job, std::size_t level) {
+  Training training(job);
+  double total_s = 0;
+  for (int step = 0; step < kSteps; ++step)
+    total_s += training.step(step, step < 2 ? 0 : step < 10 ? std::min<std::size_t>(level, 1) : level).step_s;
+  return total_s;
+}
+
+Outcome train(const Job& job, std::size_t first_level = 0) {
+  Training training(job);
+  AutoChoice choice(first_level);
+  AutoDecision decision{.level = first_level};
+  Outcome outcome;
+  std::vector<LinkProbe> probes;
+  for (int step = 0, untimed = 0, due = 0; step < kSteps; ++step) {
+    const std::size_t level = decision.level;
+    const StepTime time = training.step(step, untimed > 0 ? std::min<std::size_t>(level, 1) : level);
+    outcome.total_s += time.step_s;
+    outcome.levels.push_back(level);
+    if (untimed-- <= 0) choice.add(time);
+    if (step < due) continue;
+    for (const LinkProbe& each : std::exchange(probes, {})) choice.add(each);
+    decision = choice.decide();
+    due = step + decision.steps;
+    if (decision.level != level) untimed = decision.level > 1 ? 8 : 1;
+    if (decision.is_steady && !decision.note.empty()) outcome.notes.push_back(decision.note);
+    if (decision.probe_share > 0) {
+      probes.push_back(training.probe(step, decision.probe_share));
+      outcome.total_s += probes.back().bulk_s + 2 * probes.back().latency_s;
+    }
+  }
+  return outcome;
+}
+
+Job drawn_job(std::uint64_t seed) {
+  std::mt19937_64 random(seed);
+  const auto between = [&](double low, double high) {
+    return low * std::pow(high / low, static_cast<double>(random() >> 11) * 0x1p-53);
+  };
+  const auto sometimes = [&](double value) { return random() % 3 == 0 ? value : 0; };
+  Job job{.compute_s = between(0.02, 2)};
+  job.transfer_s = [seconds = job.compute_s * between(0.02, 30)](int) { return seconds; };
+  job.latency_s += sometimes(job.compute_s * between(0.001, 0.05));
+  job.encode_s = sometimes(job.compute_s * between(0.005, 0.15));
+  job.unknown_s = sometimes(job.compute_s * between(0.002, 0.05));
+  job.last_bucket = between(0.02, 0.4);
+  job.buckets = static_cast<int>(between(1, 20));
+  job.variation = sometimes(0.5);
+  job.straggling = sometimes(1);
+  job.growth = sometimes(2);
+  job.slow_steps = static_cast<int>(sometimes(between(3, 40)));
+  job.seed = seed;
+  return job;
+}
+
+TEST(AutoChoice, drawn_trainings_take_about_the_time_of_their_best_level) {
+  constexpr int kRuns = 1000;
+  int needless = 0, missed = 0, restless = 0;
+  std::vector<double> ratios;
+  double sum = 0, exact_sum = 0, coarsest_sum = 0;
+  for (std::uint64_t seed = 0; seed < kRuns; ++seed) {
+    const Job job = drawn_job(seed);
+    const Outcome outcome = train(job);
+    std::array<double, kShares.size()> fixed{};
+    for (std::size_t level = 0; level < fixed.size(); ++level) fixed.at(level) = fixed_total_s(job, level);
+    const double best_s = std::ranges::min(fixed), gain = 1 - best_s / fixed[0];
+    const auto compressed = kSteps - std::ranges::count(outcome.levels, 0);
+    needless += compressed > kSteps / 50 && gain < 0.01 ? 1 : 0;
+    missed += gain > 0.15 && outcome.total_s > (1 - gain / 2) * fixed[0] ? 1 : 0;
+    restless += outcome.changes() > 6 ? 1 : 0;
+    ratios.push_back(outcome.total_s / best_s);
+    sum += ratios.back(), exact_sum += fixed[0] / best_s, coarsest_sum += fixed.back() / best_s;
+  }
+  std::ranges::sort(ratios);
+  std::cout << needless << " needless, " << missed << " missed, " << restless << " with over 6 changes; time "
+            << sum / kRuns << ", p95 " << ratios[kRuns * 95 / 100] << ", at most " << ratios.back()
+            << "; always exact " << exact_sum / kRuns << ", always coarsest " << coarsest_sum / kRuns << '\n';
+  EXPECT_LE(needless, kRuns / 100);
+  EXPECT_LE(missed, kRuns / 50);
+  EXPECT_LE(restless, kRuns / 100);
+  EXPECT_LE(sum / kRuns, 1.03);
+  EXPECT_GT(exact_sum / kRuns, 2);  // the draws include slow links
+}
+
+TEST(AutoChoice, goes_straight_to_the_finest_level_that_suffices) {
+  for (const auto& [ratio, level] : {std::pair{0.1, 0U}, {0.7, 1U}, {20.0, 3U}}) {
+    const Outcome outcome = train({.transfer_s = [ratio = ratio](int) { return 0.2 * ratio; }});
+    EXPECT_EQ(outcome.levels.back(), level);
+    EXPECT_EQ(outcome.changes(), level > 0 ? 1 : 0);
+    EXPECT_EQ(outcome.notes.size(), 1U);
+    EXPECT_EQ(outcome.levels[ratio > 1 ? 2 : 8], level);
+  }
+}
+
+TEST(AutoChoice, stays_exact_if_fewer_bytes_do_not_help) {
+  EXPECT_EQ(train({.transfer_s = [](int) { return 0.08; }, .last_bucket = 0.05, .buckets = 20}).changes(), 0);
+  EXPECT_EQ(train({.transfer_s = [](int) { return 0.002; }, .latency_s = 0.04}).changes(), 0);
+  EXPECT_EQ(train({.transfer_s = [](int) { return 0.05; }, .encode_s = 0.05, .buckets = 1}).changes(), 0);
+}
+
+TEST(AutoChoice, leaves_a_level_that_costs_more_than_predicted) {
+  const Outcome outcome = train({.transfer_s = [](int) { return 0.05; }, .unknown_s = 0.1, .buckets = 1});
+  EXPECT_LT(kSteps - std::ranges::count(outcome.levels, 0), 50);
+  EXPECT_EQ(outcome.levels.back(), 0U);
+}
+
+TEST(AutoChoice, follows_the_link_in_both_directions) {
+  const Outcome outcome = train({.transfer_s = [](int step) { return step / 300 == 1 ? 1.5 : 0.03; }});
+  EXPECT_EQ(outcome.changes(), 2);
+  EXPECT_EQ(outcome.levels[330], 3U);
+  EXPECT_EQ(outcome.levels[630], 0U);
+  ASSERT_EQ(outcome.notes.size(), 3U);
+  EXPECT_NE(outcome.notes[2].find("ms with int2, and is "), std::string::npos) << outcome.notes[2];
+}
+
+TEST(AutoChoice, a_resumed_run_keeps_its_level_only_on_a_slow_link) {
+  EXPECT_EQ(train({.transfer_s = [](int) { return 4.0; }}, 3).changes(), 0);
+  EXPECT_EQ(train({.transfer_s = [](int) { return 0.01; }}, 3).levels[30], 0U);
+}
+
+TEST(AutoChoice, leaves_a_level_that_is_no_longer_allowed) {
+  AutoChoice choice(3);
+  choice.add(StepTime{1, 0.5});
+  choice.add(LinkProbe{0, 8, 1, true, {{1}, {0.25}, {0.125}}});
+  EXPECT_EQ(choice.decide().level, 2U);
+}
+
+}  // namespace
+}  // namespace lockstep::comm::auto_choice_test
