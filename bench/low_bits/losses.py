@@ -197,7 +197,9 @@ def print_table(name: str, files: list[Path]) -> None:
     print(f"\n{name}: loss {statistics.mean(exact):.4f} ({min(exact):.4f} to {max(exact):.4f})\n")
     print("| Method | Ranks | Mean gap | By seed | Share | Largest share |")
     print("|---|--:|--:|---|--:|---|")
-    for runs in list(zip(*seeds))[1:]:
+    for first in seeds[0][1:]:  # later seeds may have fewer methods
+        key = first["method"], first["ranks"]
+        runs = [run for seed in seeds for run in seed if (run["method"], run["ranks"]) == key]
         gaps = [run["loss"] - loss for run, loss in zip(runs, exact)]
         tensors = {n: statistics.mean(run["shares"][n] for run in runs) for n in runs[0]["shares"]}
         worst = max(tensors, key=tensors.__getitem__)

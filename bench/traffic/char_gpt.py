@@ -1,8 +1,8 @@
 """A character-level GPT for torchrun, with DDP or FSDP2. It knows nothing of Lockstep.
 
 Rank 0 prints one line of JSON: the validation loss, the mean step time, and the bytes per step on
-the network interface of its host, in both directions together. With --eval-every, the line also has
-a curve of the validation loss against the training time, which excludes the evaluations.
+the network interface of its host, in both directions together. The line also has the seconds of each
+step without evaluations, and with --eval-every a curve of the validation loss.
 """
 
 from __future__ import annotations
@@ -125,6 +125,7 @@ def parse_arguments() -> argparse.Namespace:
     for name, default in dict(width=128, layers=2, batch=8, steps=400, seed=0).items():
         parser.add_argument(f"--{name}", type=int, default=default)
     parser.add_argument("--eval-every", type=int, default=0)
+    parser.add_argument("--eval-from", type=int, default=0)
     return parser.parse_args()
 
 
@@ -153,13 +154,15 @@ def main() -> None:
         optimizer.step()
         optimizer.zero_grad()
         marks.append((time.monotonic() - origin_s, link_bytes()))
-        if args.eval_every and (step + 1) % args.eval_every == 0:
-            curve.append((marks[-1][0], evaluate(model, validation, VALIDATION_SAMPLES)))
+        if args.eval_every and (step + 1) % args.eval_every == 0 and step + 1 >= args.eval_from:
+            curve.append(evaluate(model, validation, VALIDATION_SAMPLES))
             origin_s = time.monotonic() - marks[-1][0]
-    (began_s, began_bytes), *timed = marks[UNTIMED_STEPS - 1 :]
+    (began_s, began_bytes), *timed = marks[min(UNTIMED_STEPS, args.steps - 1) - 1 :]
     result = dict(
         loss=evaluate(model, validation, VALIDATION_SAMPLES),
         curve=curve,
+        parameters=parameters,
+        seconds=[later - earlier for (earlier, _), (later, _) in zip([(0, 0), *marks], marks)],
         step_ms=1e3 * (timed[-1][0] - began_s) / len(timed),
         bytes_per_parameter=(timed[-1][1] - began_bytes) / len(timed) / parameters,
     )

@@ -1,19 +1,16 @@
 """observed.py METHOD SEEDS SCRIPT ARGS: runs an unedited DDP script with one of PyTorch's ways to
-send less. It does so once for each of the SEEDS, such as 1,2, which replaces {seed} in ARGS, and
-writes the seconds of each step to steps-SEED.json.
+send less. It does so once for each of the SEEDS, such as 1,2, which replaces {seed} in ARGS.
 
 METHOD is none, bf16, fp16, powersgd:RANK, post_local_sgd:PERIOD, or alone, which sends nothing.
 """
 
 from __future__ import annotations
 
-import json
 import runpy
 import sys
-import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import torch.distributed as dist
 from torch.distributed.algorithms.ddp_comm_hooks import (
@@ -29,14 +26,12 @@ from torch.optim.optimizer import register_optimizer_step_post_hook
 EXACT_STEPS = 2  # the fewest that PowerSGD's hook accepts; Lockstep has as many
 name, _, level = sys.argv[1].partition(":")
 construct = DistributedDataParallel.__init__
-marks: list[float] = []
 averagers: list[Callable[[], None]] = []
 
 
 def after_step(*_: object) -> None:
     for average in averagers:
         average()
-    marks.append(time.monotonic())
 
 
 def blocking_powersgd(state: Any, bucket: Any) -> Any:
@@ -67,15 +62,15 @@ def construct_with_method(model: DistributedDataParallel, *arguments: Any, **opt
         model.register_comm_hook(None, debugging_hooks.noop_hook)
     elif name != "none":
         model.register_comm_hook(None, getattr(default_hooks, f"{name}_compress_hook"))
-    marks[:] = [time.monotonic()]
 
 
 setattr(DistributedDataParallel, "__init__", construct_with_method)  # noqa: B010
 register_optimizer_step_post_hook(after_step)
 seeds, *command = sys.argv[2:]
-for seed in seeds.split(","):
-    sys.argv = [each.replace("{seed}", seed) for each in command]
-    runpy.run_path(sys.argv[0], run_name="__main__")
-    if dist.get_rank() == 0:
-        seconds = [later - earlier for earlier, later in zip(marks, marks[1:])]
-        Path(f"steps-{seed}.json").write_text(json.dumps(seconds))
+# The runs share one process group, which saves the start of a launch.
+dist.init_process_group("gloo")
+with mock.patch.multiple(dist, init_process_group=mock.DEFAULT, destroy_process_group=mock.DEFAULT):
+    for seed in seeds.split(","):
+        sys.argv = [each.replace("{seed}", seed) for each in command]
+        runpy.run_path(sys.argv[0], run_name="__main__")
+dist.destroy_process_group()

@@ -18,8 +18,10 @@ constexpr double kClearGain = 0.25, kClearGain_s = 0.02;
 constexpr std::int64_t kFewestSteps = 5, kWindow = 8, kHistory = 32;
 /// A probe lasts for kMargin of a step, and for more than a time slice. All take this share of the run.
 constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.004;
-/// A measured excess holds for so many steps, and while the link changes by less than this factor.
-constexpr double kMemorySteps = 1000, kSameLink = 2;
+/// A measured excess holds for so many steps, and only under like conditions.
+constexpr double kMemorySteps = 1000;
+
+bool are_alike(double one, double other) { return one < 2 * other && other < 2 * one; }
 
 template <class Value>
 double median_of(const std::deque<StepTime>& steps, std::int64_t last, Value value) {
@@ -88,8 +90,7 @@ std::vector<double> AutoChoice::predicted_waits() {
   for (const LevelCost& level : probe_.levels) {
     const Excess& known = excess_.at(waits.size());
     const bool holds = static_cast<double>(count_ - known.step) < kMemorySteps &&
-                       ratio < kSameLink * known.transfer_per_compute &&
-                       known.transfer_per_compute < kSameLink * ratio;
+are_alike(ratio, known.transfer_per_compute);
     const double link_s = link_wait_s(level, transfer_s), saved_s = transfer_s * (own.share - level.share);
     double wait_s = link_s + (holds ? known.seconds : saved_s > 0 ? 0 : excess_s);
     if (saved_s >= 0) wait_s = std::max(wait_s, own_s + excess_s - saved_s);  // it saves only its bytes
@@ -124,7 +125,7 @@ double AutoChoice::next_probe() const {
   const bool has_jumped = std::abs(change_s) > std::max(kMargin * step_s, std::min(wait_s_, wait_at_probe_s_) / 2);
   if (probe_.levels.empty() || (has_jumped && change_s > 0)) return duration_s / most_transfer_s();
   const auto age = static_cast<double>(count_ - probed_at_);
-  const bool is_due = has_jumped || !is_long_enough(probe_, step_s) || (wanted_ != level_ && age >= 2) ||
+  const bool is_due = has_jumped || !are_alike(compute_s_, compute_at_probe_s_) || !is_long_enough(probe_, step_s) || (wanted_ != level_ && age >= 2) ||
                       probe_.bulk_s + 2 * probe_.latency_s <= kProbeShare * age * step_s;
   return is_due ? std::min(duration_s / probed_transfer_s(probe_), 16 * probe_.share) : 0;
 }
@@ -135,7 +136,7 @@ AutoDecision AutoChoice::decide() {
   compute_s_ = median_of(steps_, 2 * kWindow,
                          [](const StepTime& each) { return std::max(each.step_s - each.wait_s, 1e-9); });
   if (std::exchange(has_new_probe_, false)) {
-    wait_at_probe_s_ = wait_s_;
+    wait_at_probe_s_ = wait_s_, compute_at_probe_s_ = compute_s_;
     if (is_long_enough(probe_, compute_s_ + wait_s_) && changes_level()) {
       before_ = fmt::format("{:.1f} ms with {}", 1e3 * wait_s_, kAutoLevels.at(level_));
       level_ = wanted_, at_level_ = 0, has_note_ = true;

@@ -80,7 +80,7 @@ class AutoChoice {
   std::string before_;  ///< the wait at the previous level, as text
   std::deque<StepTime> steps_;
   std::int64_t count_ = 0, at_level_ = 0, probed_at_ = 0;  ///< in steps
-  double wait_s_ = 0, compute_s_ = 0, wait_at_probe_s_ = 0;
+  double wait_s_ = 0, compute_s_ = 0, wait_at_probe_s_ = 0, compute_at_probe_s_ = 0;
   LinkProbe probe_;
   std::int64_t probing_until_ = 0;  ///< a probe that has not arrived by then is lost
   bool has_new_probe_ = false;

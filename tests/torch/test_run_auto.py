@@ -73,11 +73,17 @@ def test_slow_link_gets_the_coarsest_level_that_is_allowed(scripts, script, sett
         assert "none from step 1, int4 from step 3" in shown
 
 
-def test_other_optimizers_do_not_get_int2(scripts):
-    other = "optimizer = type('Muon', (torch.optim.SGD,), {})(net.parameters(), lr=0.5)"
+@pytest.mark.parametrize("name", ["Muon", "Own"])
+def test_optimizers_that_may_amplify_noise_get_8_bits(scripts, name):
+    if name == "Muon" and not hasattr(torch.optim, name):
+        pytest.skip("needs PyTorch 2.9")
+    other = f"""
+    class Own(torch.optim.SGD): pass
+    optimizer = vars(torch.optim).get("{name}", Own)([net[0].weight, net[2].weight], lr=0.01)
+    """
     scripts.write(DDP_SCRIPT, other, TRAIN)
-    scripts.run(*overrides(SLOW), "train.py", DECIDED, ranks=2)
-    assert selected(scripts.log) == ["int4"]
+    scripts.run(*overrides(SLOW), "train.py", 10, ranks=2)
+    assert selected(scripts.log) == ["int8"] and f"8 bits, because '{name}'" in scripts.log
 
 
 @pytest.mark.parametrize(
@@ -126,7 +132,7 @@ def test_all_ranks_of_a_model_decide_together(scripts, is_sharded):
 
 @pytest.mark.parametrize("settings", [[], SINGLE_RANK_NODES], ids=["sharded", "replicas"])
 def test_compresses_fsdp_on_a_slow_link(scripts, settings):
-    scripts.write(FSDP.replace("else 8", f"else 18"))
+    scripts.write(FSDP.replace("else 8", "else 14"))
     exact = train(scripts, [], ranks=2)
     weights = train(scripts, [*settings, AUTO, "debug.link=8Mbit,50us"], ranks=2)
     assert selected(scripts.log)[-1] != "none" and not scripts.warnings()
@@ -154,7 +160,7 @@ def test_resumed_script_starts_from_its_level_until_it_completes(scripts):
         """
         for number in range(int(sys.argv[1])):
             step()
-            if number == 8:
+            if number == 8 and sys.argv[1] == "1000":
                 os.kill(os.getpid(), signal.SIGTERM)
         """,
     )
@@ -194,6 +200,7 @@ def test_trial_passes_of_the_trainer_do_not_change_the_training(tmp_path, warm_p
     names, automatic = hashes(AUTO, link)
     assert names == ["int4"] and automatic
     assert hashes("compress.name=int4", link) == ([], automatic)
+    assert hashes(AUTO, link, "optimizer.name=muon")[0] == ["int8"]
 
 
 def test_compressed_ddp_gets_small_buckets_unless_the_script_chooses(scripts):

@@ -126,12 +126,14 @@ void take_least(const TuneRun& run, std::span<double> times) {
   run.control.reduce(times, [](double left, double right) { return std::min(left, right); });
 }
 
-/// Collective. Without an audit, the last level is not safe.
-std::vector<comm::LevelCost> level_costs(const TuneRun& run, comm::CompressionOptions options) {
+/// Collective. Without an audit, the last level is not safe. Muon loses accuracy with fewer than 8 bits, and
+/// the user's own optimizer may be one of its kind.
+std::vector<comm::LevelCost> level_costs(const TuneRun& run, comm::CompressionOptions options, bool has_own_optimizer) {
+  const bool needs_8_bits = has_own_optimizer || run.config.untracked().part_name("optimizer") == "muon";
   const SlotLayout& layout = run.replica.store().layout();
   const int ranks = std::max(run.world.size(), 2);
   std::vector<comm::LevelCost> levels(1);
-  for (const char* name : std::span(comm::kAutoLevels).subspan(1, 2)) {
+  for (const char* name : std::span(comm::kAutoLevels).subspan(1, needs_8_bits ? 1 : 2)) {
     options.name = name, options.exact_steps = 0;
     std::array cost_s{comm::compressor_cost(name, ranks, run.replica.device()).seconds_per_value};
     take_least(run, cost_s);
@@ -154,7 +156,7 @@ comm::Choice choose_schedule(const TuneRun& run, const StateReader& saved, std::
 }
 
 comm::CompressorChoice choose_compressor(const TuneRun& run, const StepOptions& step,
-                                         comm::Collectives& collectives) {
+                                         comm::Collectives& collectives, bool has_own_optimizer) {
   TrialPasses passes(run);
   const bool overlaps = step.overlap && step.sync.traits.payload == SyncTraits::Payload::gradients;
   const auto pass = [&](const std::function<void(int)>& completed) {
@@ -178,7 +180,7 @@ comm::CompressorChoice choose_compressor(const TuneRun& run, const StepOptions& 
     const std::size_t level = decision.level;
     decision = choice.decide();
     if (decision.probe_share > 0) {
-      if (levels.empty()) levels = level_costs(run, step.exchange.compression);
+      if (levels.empty()) levels = level_costs(run, step.exchange.compression, has_own_optimizer);
       const comm::LinkProbe probe = trial->probe(decision.probe_share, run.compute);
       std::array times{probe.latency_s, probe.bulk_s};
       take_least(run, times);

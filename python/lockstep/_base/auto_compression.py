@@ -41,6 +41,7 @@ class Choice:
         self.is_off = False  # on this rank; the others learn it at the next decision
         self.untimed = 0  # the next steps that are not typical of the level
         self.steps, self.due = 0, 1
+        self.has_changed = False
         self.note = ""  # not announced yet
         self.handle = c_void_p()
         weakref.finalize(self, ask_private, "choose_compressor", byref(self.handle), None)
@@ -80,7 +81,9 @@ class Choice:
         }
         reply = ask_private("choose_compressor", byref(self.handle), json.dumps(request).encode())
         if reply["level"] != self.name:
-            self.flush()
+            if self.has_changed:  # the first steps are no selection
+                self.flush()
+            self.has_changed = True
         self.note = reply["note"]
         if reply["is_steady"]:
             self.flush()

@@ -45,7 +45,7 @@ class CompressionPlan(NamedTuple):
 
     @property
     def exact(self) -> CompressionPlan:
-        return self._replace(name="none", rules=())
+        return self._replace(name="none", rules=(), levels=())
 
     @property
     def normalised(self) -> set[str]:

@@ -23,8 +23,6 @@ from .audit import IN_A_ROW, Audit, Share
 SHARE_LIMIT = 0.35
 LOST_LIMIT = 0.04  # of a tensor's weights; the error share hides so small a part
 LAYER_NUMBER = r"(?<![^.])\d+(?=\.)"
-# int2 has kept the loss with these. With Muon it has not, and the audit does not see that.
-TAKE_INT2 = {torch.optim.SGD, torch.optim.Adam, torch.optim.AdamW}
 # `auto` takes int2 only after so many audits of int4, whose error share it at least doubles.
 PROBATION, HEADROOM = 4, 2
 
@@ -58,6 +56,12 @@ def _exceeds(share: Share, is_suspect: bool) -> bool:
     return loses_weights or share.mean > SHARE_LIMIT + (1 - SHARE_LIMIT) / share.audits
 
 
+def _may_amplify_noise(optimizer: type) -> bool:
+    """Returns whether an optimizer class is Muon, or unknown. Muon scales up the weak directions of
+    a matrix, which four bits drown, and the audit of single weights does not see that."""
+    return not optimizer.__module__.startswith("torch.") or optimizer is vars(torch.optim).get("Muon")
+
+
 class Levels:
     """Applies `auto` and the audit to the compressors of one exchange."""
 
@@ -79,7 +83,7 @@ class Levels:
         self.optimizers: set[type] = set()  # the classes of those that take the gradients
         self.limits: dict[str, str] = {}  # the coarsest level that `auto` may use, by tensor
         self.cure: list[tuple[str, str]] = []  # the rules that the log has proposed
-        self.is_captured = self.has_audited_int4 = False
+        self.is_captured = self.has_audited_int4 = self.has_explained = False
         self.overlaps = True  # with a compressor too
 
     def resume(self, name: str, limits: Mapping[str, str]) -> None:
@@ -104,16 +108,27 @@ class Levels:
 
     def _costs(self, parameters: Mapping[str, torch.Tensor]) -> list[dict[str, Any]]:
         """Returns the fields of a LevelCost for each level that `auto` may select."""
-        clock, costs = self.choice.clock, []
-        takes_int2 = self.has_audited_int4 and self.optimizers and self.optimizers <= TAKE_INT2
-        for name in self.setting.levels:
-            if name != "int2" or (takes_int2 and not self.setting.rounds_per_hop):
-                plan = self._plan_at(name)
-                share, values = plan.share(parameters, clock.width)
-                cpu_values = values if clock.device.type == "cpu" else 0
-                overlaps = not plan.label or (self.overlaps and plan.overlap)
-                costs.append({"share": share, "cpu_values": cpu_values, "overlaps": overlaps})
+        clock, levels, costs = self.choice.clock, self.setting.levels, []
+        if any(map(_may_amplify_noise, self.optimizers)):
+            levels = levels[:2]
+        elif self.setting.rounds_per_hop or not (self.has_audited_int4 and self.optimizers):
+            levels = levels[:3]
+        for plan in map(self._plan_at, levels):
+            share, values = plan.share(parameters, clock.width)
+            cpu_values = values if clock.device.type == "cpu" else 0
+            overlaps = not plan.label or (self.overlaps and plan.overlap)
+            costs.append({"share": share, "cpu_values": cpu_values, "overlaps": overlaps})
         return costs
+
+    def _explain_optimizers(self) -> None:
+        names = sorted(each.__name__ for each in filter(_may_amplify_noise, self.optimizers))
+        if names and self.setting.levels and not self.has_explained:
+            self.has_explained = True
+            self.say(
+                f"compress.name=auto sends at least 8 bits, because {listing(names)} may lose "
+                "accuracy with fewer, as Muon does. If it updates each weight separately, like "
+                "Adam, compress.name=int4 is safe"
+            )
 
     def turn_off(self, reason: str) -> None:
         self.say(f"warning: {self.plan.label or 'compression'} is turned off, because {reason}")
@@ -147,6 +162,7 @@ class Levels:
             self._limit(shares)
         self.findings.flagged.update(self.limits)
         if self.plan != before:  # a new exchange allocates, and sends more bytes at first
+            self._explain_optimizers()
             is_on_probation = self.plan.normalised and not self.has_audited_int4
             audits = PROBATION if is_on_probation else 0
             self.choice.untimed = self.exact_steps + max(self.plan.fill_steps + audits, 1)
