@@ -7,7 +7,7 @@ import json
 import weakref
 from collections.abc import Callable
 from ctypes import byref, c_void_p
-from typing import Any
+from typing import Any, cast
 
 from .audit.sampling import AllReduce
 from .group import Group
@@ -64,7 +64,7 @@ class Choice:
         rows = list(map(list, zip(*times)))
         del clock.ended[: len(rows)]
         decision = self._decide(rows, costs) if self.group.place.rank == 0 else None
-        self.name, share, steps, is_steady = self.group.broadcast_object(decision)
+        self.name, share, steps, is_steady = cast(Any, self.group.broadcast_object(decision))
         self.due, self.is_settled = self.steps + steps, self.is_settled or is_steady
         if share:
             clock.probe(share, self.probe)
