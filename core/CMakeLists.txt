@@ -31,6 +31,7 @@ lockstep_library(
           system/slurm_queue.cpp
           system/subprocess.cpp
           system/threads.cpp
+          system/unreachable_interfaces.cpp
           system/watchdog.cpp
           system/wrapped_rank.cpp
           device/device.cpp

@@ -97,6 +97,13 @@ Launch read_launch(const Variables& variable) {
   return {.launcher = Launcher::srun, .rank = rank, .ranks = *tasks};
 }
 
+bool has_several_hosts(const Variables& variable) {
+  const auto here =
+      environment_number(variable, {"OMPI_COMM_WORLD_LOCAL_SIZE", "MPI_LOCALNRANKS", "LOCAL_WORLD_SIZE"});
+  return here ? *here < read_launch(variable).ranks
+              : environment_number(variable, {"SLURM_STEP_NUM_NODES"}).value_or(1) > 1;
+}
+
 void check_launch(const Launch& launch, int ranks_of_mpi) {
   if (ranks_of_mpi == 1 && launch.allocated_tasks > 1) {
     log::warn(

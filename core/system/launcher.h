@@ -29,6 +29,8 @@ struct Launch {
   int allocated_tasks = 1;    ///< without a launcher, the tasks of the surrounding Slurm allocation
 };
 [[nodiscard]] Launch read_launch(const Variables& variable = environment_variable);
+/// Whether the launcher says that some ranks run on another host.
+[[nodiscard]] bool has_several_hosts(const Variables& variable = environment_variable);
 /// Throws Fault::communication when more processes were started than MPI sees ranks. The launcher then does
 /// not fit the MPI library, and every process would train an independent copy. Warns when a plain command
 /// leaves tasks of its allocation idle.

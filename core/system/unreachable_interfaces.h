@@ -1,0 +1,13 @@
+// Keeps Open MPI from network interfaces that do not lead to the other hosts, such as docker0. It would send
+// to all addresses of a peer, and wait forever. The ranks cannot communicate yet, so the evidence is local:
+// the launcher's daemon is already connected to the other hosts, through interfaces that work.
+#pragma once
+
+namespace lockstep {
+
+/// Call before MPI_Init. If the job has several hosts, excludes the interfaces that the daemon does not use
+/// and that are virtual, link-local or without a carrier. Other network cards stay in use, because they may
+/// be faster. Does nothing if the user or the site has selected interfaces.
+void exclude_unreachable_interfaces();
+
+}  // namespace lockstep
