@@ -34,6 +34,7 @@
 #include "core/system/hydra.h"
 #include "core/system/launcher.h"
 #include "core/system/log.h"
+#include "core/system/unreachable_interfaces.h"
 #include "core/system/watchdog.h"
 #include "core/system/wrapped_rank.h"
 
@@ -149,7 +150,7 @@ void limit_start_up(Watchdog& self, int rank, const MpiOptions& options) {
   if (!self.sleep(Seconds(limit_s - warn_s + (rank == 0 ? 0 : kRankZeroFirst_s)))) return;
   const Error error(Fault::communication, fmt::format("the job did not start within {:.0f} s", limit_s),
                     "look for a rank that failed to start; if one is only slow, raise run.deadline_s");
-  log::error("rank {}: {}\n  hint: {}", rank, error.what(), error.hint());
+  log::error("rank {}: {} on {}\n  hint: {}", rank, error.what(), this_host(), error.hint());
   if (options.on_start_timeout) options.on_start_timeout(error);
   std::_Exit(error.exit_code());
 }
@@ -322,6 +323,7 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
     check_launch(launch, ranks);
     return std::make_unique<MpiWorld>(options, duplicate_communicator(MPI_COMM_WORLD));
   }
+  exclude_unreachable_interfaces();
   std::optional<Watchdog> timeout;
   if (options.start_s > 0)
     timeout.emplace("start", [&](Watchdog& self) { limit_start_up(self, launch.rank, options); });
