@@ -26,6 +26,7 @@
 #include "core/device/memory.h"
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "core/system/host_name.h"
 #include "core/system/hydra.h"
 #include "core/system/output.h"
 #include "core/text.h"
@@ -145,9 +146,8 @@ void print_error(const Context& context, const Error& error, const std::string& 
     // A launcher that tolerates failures has not ended this rank.
     if (world != nullptr && comm::peer_has_failed(*world)) comm::abort_job(exit_code);
   }
-  const bool several = world != nullptr && world->size() > 1;
-  print_error(context, error,
-              several ? "rank " + std::to_string(world->rank()) + " on " + world->host() : "");
+  const bool several = world != nullptr ? world->size() > 1 : context.rank() != 0 || has_several_hosts();
+  print_error(context, error, several ? "rank " + std::to_string(context.rank()) + " on " + this_host() : "");
   if (world != nullptr) comm::abort_job(exit_code);
   abort_hydra_job(exit_code);
   std::exit(exit_code);

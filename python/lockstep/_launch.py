@@ -25,6 +25,16 @@ def is_rank_zero() -> bool:
     return next(filter(None, ranks), "0") == "0"
 
 
+def has_several_hosts() -> bool:
+    """Returns whether the launcher's variables say that some ranks run on another host."""
+    counts = (
+        ("OMPI_COMM_WORLD_LOCAL_SIZE", "OMPI_COMM_WORLD_SIZE"),
+        ("MPI_LOCALNRANKS", "PMI_SIZE"),
+        ("LOCAL_WORLD_SIZE", "WORLD_SIZE"),
+    )
+    return any(here in os.environ and os.environ[here] != os.getenv(job) for here, job in counts)
+
+
 def overwrite(path: str, text: str) -> None:
     """Replaces the contents of a file in place, which needs no free space."""
     with open(path, "r+") as file:
@@ -52,11 +62,12 @@ def reject(problem: str, hint: str) -> None:
     if not is_rank_zero():
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         time.sleep(4)  # if rank 0 has the same problem, the launcher ends this rank first
-    sys.stderr.write("\nlockstep: config error: %s\n  hint: %s\n" % (problem, hint))
+    where = " [on %s]" % os.uname().nodename if has_several_hosts() or not is_rank_zero() else ""
+    sys.stderr.write("\nlockstep: config error%s: %s\n  hint: %s\n" % (where, problem, hint))
     failure = {
         "status": "failed",
         "exit_code": 2,
-        "reason": "config error: " + problem,
+        "reason": "config error%s: %s" % (where, problem),
         "error": problem,
         "hint": hint,
     }
