@@ -127,7 +127,7 @@ int run_train(Context& context) {
   signals.renew();
   if (const std::string made = trainer::generate_missing_data(config, world); !made.empty())
     std::printf("%s\n", made.c_str());
-  config = trainer::with_initial_normalisation(config, resumed);
+  config = trainer::with_initial_normalisation(config, resumed, world);
   if (words->count("dry-run") > 0) return dry_run(world, config, resumed, *words);
   trainer::TrainingJob training({.directory = path_word(*words, "run-dir"),
                                  .name = std::filesystem::path(config_word(*words)).stem().string(),

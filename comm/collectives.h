@@ -115,6 +115,8 @@ class Control {
   [[nodiscard]] std::vector<int> ranks_where(bool condition);
   /// Root's text on every rank.
   [[nodiscard]] std::string broadcast(const std::string& text, int root = 0);
+  /// The text of rank `from` on rank `to`, which must be another one, and "" on all others.
+  [[nodiscard]] std::string send(std::string text, int from, int to);
 
   /// The error of the lowest rank that has one.
   [[nodiscard]] std::optional<SharedError> first_error(const std::optional<Error>& own);

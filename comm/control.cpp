@@ -182,6 +182,17 @@ std::string Control::broadcast(const std::string& text, int root) {
   return everyones;
 }
 
+std::string Control::send(std::string text, int from, int to) {
+  const auto length =
+      static_cast<std::size_t>(maximum(rank() == from ? static_cast<double>(text.size()) : 0));
+  text.resize(rank() == from || rank() == to ? length : 0);
+  const Send sent{to, flat(bytes_of(text))};
+  const Recv received{from, flat(bytes_of(text))};
+  collectives_->exchange({&sent, rank() == from ? 1U : 0U}, {&received, rank() == to ? 1U : 0U}, *stream_);
+  stream_->synchronize();
+  return rank() == to ? text : "";
+}
+
 std::optional<SharedError> Control::first_error(const std::optional<Error>& own) {
   const int first = -static_cast<int>(maximum(own ? -rank() : -size()));
   if (first == size()) return std::nullopt;

@@ -35,6 +35,7 @@ lockstep_library(
           external/torch_metrics.cpp
           external/torch_model.cpp
           external/torch_optimizer.cpp
+          files/disks.cpp
           files/file_broadcast.cpp
           files/line_file.cpp
           files/line_reader.cpp

@@ -19,15 +19,17 @@ namespace lockstep::scaling {
 
 namespace {
 
-/// Writes lines of "FILE:TEXT", one per file.
+/// Writes lines of "FILE:TEXT", one per file. A rank on another disk creates the directories of the launch,
+/// and sends its two files to rank 0 at its end.
 constexpr const char* kRecordPlacement =
+    "mkdir -p \"$0\" \"$0/../output\"; export LOCKSTEP_PLACEMENT=\"$(mktemp \"$0/XXXXXXXX\")\"; "
     "{ grep -Hs . /proc/sys/kernel/hostname /proc/sys/kernel/osrelease /proc/sys/kernel/random/boot_id "
     "/sys/devices/system/cpu/online; "
     "grep -HsEm1 '^(Cpus_allowed_list|MemTotal|model name|Model)\\s*:' /proc/self/status /proc/meminfo "
     "/proc/cpuinfo /proc/driver/nvidia/gpus/*/information; "
     "echo \"visible_gpus:${CUDA_VISIBLE_DEVICES-$(ls /proc/driver/nvidia/gpus 2>/dev/null | tr ':\\n' "
     "'_,')}\"; "
-    "} >\"$(mktemp \"$0/XXXXXXXX\")\"; export LOCKSTEP_TRAFFIC=\"$0/../traffic-\"; exec \"$@\"";
+    "} >\"$LOCKSTEP_PLACEMENT\"; export LOCKSTEP_TRAFFIC=\"$0/../traffic-\"; exec \"$@\"";
 
 /// By file name: "hostname", "cpuinfo". Labels such as "MemTotal:" are dropped.
 using RankRecord = std::map<std::string, std::string>;

@@ -8,6 +8,7 @@
 #include "core/config/yaml_text.h"
 #include "data/import/tools.h"
 #include "data/io/partial_file.h"
+#include "trainer/files/disks.h"
 #include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {
@@ -106,7 +107,14 @@ std::string generate_missing_data(const Config& config, comm::World& world) {
   if (!made.empty())
     made += ": synthetic data, because the file was missing and " + settings.where("generate") + " is set";
   // The others look for the file only now: a network file system remembers for a while what was missing.
-  comm::Control(host_collectives(config, world)).barrier();
+  comm::Control control(host_collectives(config, world));
+  control.barrier();
+  if (!control.any(!file_to_generate(config).empty())) return made;
+  const Disks disks = find_disks(fs::absolute(files.front()).parent_path(), control);
+  control.run_on_all([&] {
+    if (disks.leads_remote && !file_to_generate(config).empty())
+      make_file(generator, arguments, files.front());
+  });
   return made;
 }
 

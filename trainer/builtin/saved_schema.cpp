@@ -15,6 +15,7 @@
 #include "core/system/input_file.h"
 #include "core/system/log.h"
 #include "core/system/output.h"
+#include "core/text.h"
 #include "data/loader/assemble.h"
 #include "data/schema/scales.h"
 #include "data/schema/schema_check.h"
@@ -24,6 +25,7 @@
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/files/run_file_names.h"
 #include "trainer/setup/evaluation_settings.h"
+#include "trainer/setup/parts.h"
 #include "trainer/weights/published_normalisation.h"
 #include "trainer/weights/weight_file.h"
 
@@ -305,6 +307,20 @@ Config with_initial_normalisation(const Config& config, const std::string& resum
   const bool resumes = !resumed.empty() && !steps_in(checkpoints_of(resumed)).empty();
   return resumes ? with_normalisation_of(with_statistics_of(config, resumed), resumed, resumed)
                  : with_normalisation_of(with_statistics_of(config, weights), weights);
+}
+
+Config with_initial_normalisation(const Config& config, const std::string& resumed, comm::World& world) {
+  const Config own = with_initial_normalisation(config, resumed);
+  if (resumed.empty() || world.size() == 1) return own;
+  const Config untracked = own.untracked();
+  const Options data = untracked.section("data");
+  const std::string values =
+      fmt::format("data.statistics={}\ndata.mean=[{}]\ndata.deviation=[{}]\ninit.normalisation={}",
+                  data.text(data::kStatisticsRule), fmt::join(data.reals("mean"), ", "),
+                  fmt::join(data.reals("deviation"), ", "), untracked.section("init").text("normalisation"));
+  const std::string first = comm::Control(host_collectives(config, world)).broadcast(values);
+  return first == values || !steps_in(checkpoints_of(resumed)).empty() ? own
+                                                                       : own.with(list_items(first, '\n'));
 }
 
 void require_same_schema(const std::string& weights, const data::Dataset& dataset, const Options& settings) {

@@ -4,6 +4,7 @@
 #include <optional>
 #include <string>
 
+#include "comm/transport.h"
 #include "core/config/options.h"
 #include "data/inference/sample_schema.h"
 
@@ -49,6 +50,9 @@ void write_saved_schema(const std::string& run_directory, const data::Dataset& t
 
 /// Both for training: from the run in `resumed` if it has a checkpoint, otherwise from init.weights.
 [[nodiscard]] Config with_initial_normalisation(const Config& config, const std::string& resumed);
+/// Collective. The same, but ranks whose disk lacks the checkpoints of `resumed` take the result of rank 0.
+[[nodiscard]] Config with_initial_normalisation(const Config& config, const std::string& resumed,
+                                                comm::World& world);
 
 /// Throws the message of ignored_settings() as Fault::config or that of schema_mismatch() as Fault::data,
 /// because metrics and labels would be wrong.

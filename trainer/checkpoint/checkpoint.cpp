@@ -4,12 +4,14 @@
 #include <filesystem>
 #include <fstream>
 #include <functional>
+#include <set>
 #include <span>
 #include <string_view>
 #include <system_error>
 #include <utility>
 
 #include "core/error.h"
+#include "core/system/output.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/partial_files.h"
@@ -39,8 +41,15 @@ void naming_full_disk(const fs::path& directory, const std::function<void()>& wo
 void all_or_none(comm::Control& control, const fs::path& directory, const std::function<void()>& work) {
   const auto failure = control.try_on_all([&] { naming_full_disk(directory, work); });
   if (!failure) return;
-  throw Error(Fault::checkpoint, "rank " + std::to_string(failure->rank()) + ": " + failure->what(),
+  throw Error(Fault::checkpoint, failure->origin() + ": " + failure->what(),
               "free some disk space or make the run directory writable; older checkpoints are still intact");
+}
+
+/// Collective. The same for the result of a copy between disks.
+void require_copied(comm::Control& control, const fs::path& directory, const std::string& failure) {
+  all_or_none(control, directory, [&] {
+    if (!failure.empty()) throw Error(Fault::checkpoint, failure);
+  });
 }
 
 std::string_view entry_contents(const StateEntry& entry) {
@@ -67,6 +76,14 @@ int rank_with_common_state(const StateMap& own, comm::Control& control) {
   return *most > 1 ? static_cast<int>(most - copies.begin()) : -1;
 }
 
+/// Removes `path`, if any, when the result is destroyed.
+std::shared_ptr<void> removed_with_owner(const fs::path& path) {
+  return {nullptr, [path](void* /*unused*/) {
+            std::error_code ignored;
+            fs::remove_all(path, ignored);
+          }};
+}
+
 FileSum write_summed(const fs::path& file, const StateMap& state) {
   write_state_file(file.string(), state);
   return sum_file(file.string());
@@ -75,18 +92,29 @@ FileSum write_summed(const fs::path& file, const StateMap& state) {
 /// Collective. Writes the state files. Returns the sums of the ranks' files, and completes rank 0's
 /// `manifest`.
 std::vector<FileSum> write_states(const fs::path& aside, const Checkpoint& checkpoint, Manifest& manifest,
-                                  comm::Control& control) {
+                                  comm::Control& control, const Disks& disks) {
   const int rank = control.rank(), common = rank_with_common_state(checkpoint.mine, control);
   manifest.default_rank = common;
   const bool has_common =
       common >= 0 &&
       equal_states(checkpoint.mine,
                    broadcast_state(rank == common ? checkpoint.mine : StateMap(), common, control));
+  const fs::path run = aside.parent_path().parent_path();
+  const fs::path file = disks.is_remote ? run / partial_name(rank_file(rank)) : aside / rank_file(rank);
+  const auto unsent = removed_with_owner(disks.is_remote ? file : "");
   FileSum own;
   all_or_none(control, aside.parent_path(), [&] {
     if (rank == 0) manifest.files[kSharedFile] = write_summed(aside / kSharedFile, checkpoint.shared);
-    if (rank == common || !has_common) own = write_summed(aside / rank_file(rank), checkpoint.mine);
+    if (rank == common || !has_common) own = write_summed(file, checkpoint.mine);
   });
+  if (disks.are_separate) {
+    const auto place_of = [&](int sender) { return aside / rank_file(sender); };
+    require_copied(control, run, collect_files(disks, file, place_of, control));
+    all_or_none(control, run, [&] {
+      if (rank != 0) return;
+      for (const fs::path& each : fs::directory_iterator(aside)) sync_path(each, Fault::checkpoint);
+    });
+  }
   const std::vector<std::int64_t> bytes = control.gather(own.bytes), crcs = control.gather(own.crc);
   std::vector<FileSum> sums(bytes.size());
   for (std::size_t i = 0; i < sums.size(); ++i) sums[i] = {bytes[i], static_cast<std::uint32_t>(crcs[i])};
@@ -132,17 +160,38 @@ std::vector<FileSum> share_manifest(const Manifest& manifest, Checkpoint& checkp
   return sums;
 }
 
+/// Collective. Gives each remote disk a temporary copy of the checkpoint's state files. Any rank may need any
+/// of them, if the ranks or their shards have changed.
+void copy_to_remote_disks(Checkpoint& checkpoint, const Disks& disks, comm::Control& control) {
+  const fs::path place = checkpoint.directory, run = place.parent_path().parent_path();
+  const fs::path copy = run / control.broadcast(partial_name(step_name(checkpoint.step)));
+  if (disks.is_remote) checkpoint.directory = copy;
+  all_or_none(control, run, [&] {
+    if (!disks.leads_remote) return;
+    checkpoint.copy = removed_with_owner(copy);
+    fs::create_directories(copy);
+    remove_partial_checkpoints(copy);
+  });
+  std::set<std::string> names{kSharedFile};
+  for (const int writer : checkpoint.writers) names.insert(rank_file(writer));
+  for (const std::string& name : names)
+    require_copied(control, run, spread_file(disks, place / name, copy / name, control));
+}
+
 /// Collective. Verifies and reads the checkpoint in `place`. Returns what is wrong with it, if anything.
 std::string read_checkpoint(const fs::path& place, const StateFilter& wanted, Checkpoint& checkpoint,
-                            comm::Control& control) {
+                            comm::Control& control, const Disks& disks) {
   const int rank = control.rank();
   Manifest manifest;
   auto failure = control.try_on_all([&] {
     if (rank == 0) manifest = complete_manifest(place);
+    if (!disks.are_separate) return;
+    for (const auto& [name, sum] : manifest.files) verify_file(place / name, sum);
   });
   if (failure) return failure->what();
   const std::vector<FileSum> sums = share_manifest(manifest, checkpoint, control);
   checkpoint.directory = fs::absolute(place).string();
+  if (disks.are_separate) copy_to_remote_disks(checkpoint, disks, control);
   const auto writer_of = [&](int old) { return checkpoint.writers[static_cast<std::size_t>(old)]; };
   const bool same_ranks = checkpoint.ranks == control.size();
   failure = control.try_on_all([&] {
@@ -152,7 +201,8 @@ std::string read_checkpoint(const fs::path& place, const StateFilter& wanted, Ch
       checkpoint.shared.entries.merge(read_state_file((place / kSharedFile).string(), wanted).entries);
     }
     for (int old = rank; old < checkpoint.ranks; old += control.size())
-      if (writer_of(old) == old) verify_file(place / rank_file(old), sums[static_cast<std::size_t>(old)]);
+      if (writer_of(old) == old)
+        verify_file(file_of_rank(checkpoint, old), sums[static_cast<std::size_t>(old)]);
     if (same_ranks && writer_of(rank) == rank)
       checkpoint.mine = read_state_file(file_of_rank(checkpoint, rank), wanted);
   });
@@ -181,7 +231,7 @@ std::string checkpoint_name(std::int64_t step) {
 }
 
 std::string save_checkpoint(const std::string& run_directory, const Checkpoint& checkpoint,
-                            const KeepRule& keep, comm::Control& control) {
+                            const KeepRule& keep, comm::Control& control, const Disks& disks) {
   const fs::path directory = checkpoints_of(run_directory);
   const fs::path aside = directory / control.broadcast(partial_name(step_name(checkpoint.step)));
   const bool first = control.rank() == 0;
@@ -194,7 +244,7 @@ std::string save_checkpoint(const std::string& run_directory, const Checkpoint& 
       fs::create_directories(aside);
     });
     Manifest manifest{checkpoint.step, control.size(), checkpoint.fingerprint, {}};
-    const std::vector<FileSum> sums = write_states(aside, checkpoint, manifest, control);
+    const std::vector<FileSum> sums = write_states(aside, checkpoint, manifest, control, disks);
     all_or_none(control, directory, [&] {
       if (!first) return;
       complete(aside, checkpoint, manifest, sums, ExistingCheckpoint::replace);
@@ -244,7 +294,8 @@ void add_to_checkpoint(const std::string& run_directory, std::int64_t step, cons
 }
 
 std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_directory, comm::Control& control,
-                                                 std::vector<std::string>& notes, const StateFilter& wanted) {
+                                                 std::vector<std::string>& notes, const StateFilter& wanted,
+                                                 const Disks& disks) {
   const fs::path directory = checkpoints_of(run_directory);
   const bool first = control.rank() == 0;
   all_or_none(control, directory, [&] {
@@ -255,7 +306,7 @@ std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_director
     const std::string name = control.broadcast(at < steps.size() ? step_name(steps[at]) : "");
     if (name.empty()) break;
     Checkpoint checkpoint;
-    const std::string damage = read_checkpoint(directory / name, wanted, checkpoint, control);
+    const std::string damage = read_checkpoint(directory / name, wanted, checkpoint, control, disks);
     if (damage.empty()) {
       if (checkpoint.ranks != control.size())
         notes.push_back("the checkpoint was written by " + std::to_string(checkpoint.ranks) +

@@ -6,6 +6,7 @@
 #pragma once
 
 #include <cstdint>
+#include <memory>
 #include <optional>
 #include <string>
 #include <vector>
@@ -13,6 +14,7 @@
 #include "comm/collectives.h"
 #include "core/tensor/state.h"
 #include "trainer/checkpoint/state_file.h"
+#include "trainer/files/disks.h"
 
 namespace lockstep::trainer {
 
@@ -24,8 +26,9 @@ struct Checkpoint {
   int ranks = 0;  ///< of a loaded one: how many wrote it
   /// Not scheduled by a setting, so it is deleted once a newer checkpoint exists.
   bool periodic = false;
-  std::string directory = {};     ///< of a loaded one
-  std::vector<int> writers = {};  ///< of a loaded one, by old rank: the rank whose file holds its state
+  std::string directory = {};       ///< of a loaded one
+  std::vector<int> writers = {};    ///< of a loaded one, by old rank: the rank whose file holds its state
+  std::shared_ptr<void> copy = {};  ///< on a remote disk, `directory` is a copy that lives as long as this
 };
 
 struct KeepRule {
@@ -37,10 +40,11 @@ struct KeepRule {
 [[nodiscard]] std::string checkpoint_name(std::int64_t step);
 
 /// Collective, blocking. Rank 0 writes shared.h5 and the manifest, and ranks with state of their own a file
-/// each. Returns the path relative to the run directory. Throws Fault::checkpoint (disk full, unwritable) on
-/// every rank, leaving older checkpoints valid and no litter.
+/// each, which all end up on rank 0's disk. Returns the path relative to the run directory. Throws
+/// Fault::checkpoint (disk full, unwritable) on every rank, leaving older checkpoints valid and no litter.
 [[nodiscard]] std::string save_checkpoint(const std::string& run_directory, const Checkpoint& checkpoint,
-                                          const KeepRule& keep, comm::Control& control);
+                                          const KeepRule& keep, comm::Control& control,
+                                          const Disks& disks = {});
 
 /// The same by any one rank, without the others, whose own state must equal this rank's. Ranks on any hosts
 /// may do so at once, for any steps, and may be killed meanwhile. An intact checkpoint of the step is kept.
@@ -63,7 +67,8 @@ void add_to_checkpoint(const std::string& run_directory, std::int64_t step, cons
 [[nodiscard]] std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_directory,
                                                                comm::Control& control,
                                                                std::vector<std::string>& notes,
-                                                               const StateFilter& wanted = {});
+                                                               const StateFilter& wanted = {},
+                                                               const Disks& disks = {});
 
 /// The verified file with what old rank `old` saved for itself, of a loaded checkpoint.
 [[nodiscard]] std::string file_of_rank(const Checkpoint& checkpoint, int old);

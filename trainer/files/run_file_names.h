@@ -21,6 +21,7 @@ inline constexpr const char* kCheckpointsDirectory = "checkpoints";
 inline constexpr const char* kUsageDirectory = ".usage";
 inline constexpr const char* kSurveyFile = ".survey";  ///< the metadata of many data files
 inline constexpr const char* kClaimFile = ".claim";    ///< the lock of the directory
+inline constexpr const char* kRemoteFile = ".remote";  ///< the checkpoints are on another host's disk
 
 // The ranks and their supervisor communicate through these files (launch/relaunch/job_files.h).
 inline constexpr const char* kStartsFile = ".starts";

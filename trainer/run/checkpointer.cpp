@@ -171,8 +171,8 @@ Checkpoint Checkpointer::gather_alone(const Progress& at, SavedAlone when, State
 
 double Checkpointer::write(const Progress& at, const Checkpoint& checkpoint) const {
   const auto start = Clock::now();
-  static_cast<void>(
-      save_checkpoint(run_.options.run_directory, checkpoint, keep_rule(at), run_.checkpoint_control));
+  static_cast<void>(save_checkpoint(run_.options.run_directory, checkpoint, keep_rule(at),
+                                    run_.checkpoint_control, run_.disks));
   return seconds_since(start);
 }
 

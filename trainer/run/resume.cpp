@@ -133,10 +133,11 @@ std::string longer_text(const Config& config, const std::string& run_directory, 
       done, plan.steps, next, last ? fmt::format(" (previously {:.3g})", *last) : "");
 }
 
-SavedRun find_saved_run(const Config& config, const std::string& run_directory, comm::Control& control) {
+SavedRun find_saved_run(const Config& config, const std::string& run_directory, comm::Control& control,
+                        const Disks& disks) {
   SavedRun run;
   try {
-    run.checkpoint = load_latest_checkpoint(run_directory, control, run.notes, outside_optimizer);
+    run.checkpoint = load_latest_checkpoint(run_directory, control, run.notes, outside_optimizer, disks);
   } catch (const Error& error) {
     if (error.fault() != Fault::checkpoint) throw;
     run.failure = std::current_exception();

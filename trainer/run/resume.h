@@ -36,7 +36,7 @@ struct SavedRun {
 
 /// Collective, blocking.
 [[nodiscard]] SavedRun find_saved_run(const Config& config, const std::string& run_directory,
-                                      comm::Control& control);
+                                      comm::Control& control, const Disks& disks = {});
 
 /// SavedRun::point for commands that only plan. None if there is no readable checkpoint.
 [[nodiscard]] std::optional<ResumePoint> resume_point_in(const Config& config,

@@ -7,18 +7,24 @@
 #include <algorithm>
 #include <array>
 #include <cstdlib>
+#include <fstream>
 #include <set>
 #include <utility>
 
 #include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
+#include "core/system/host_name.h"
+#include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/optim/parameter_rates.h"
+#include "trainer/report/run_files.h"
 #include "trainer/run/diagnose.h"
 #include "trainer/run/run_facts.h"
 #include "trainer/run/state_kinds.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/effective_settings.h"
 #include "trainer/setup/evaluation_settings.h"
+#include "trainer/setup/input_paths.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/synchronisation.h"
@@ -76,7 +82,8 @@ RunContext::RunContext(const Config& run_config, comm::World& ranks, std::unique
       network(network_of(config, world)),
       device(device_of(config, world)),
       control(host_collectives(config, world)),
-      saved(resumed.empty() ? SavedRun{} : find_saved_run(config, resumed, control)),
+      disks(resumed.empty() ? Disks{} : find_disks(resumed, control)),
+      saved(resumed.empty() ? SavedRun{} : find_saved_run(config, resumed, control, disks)),
       run_plan(require_plan(config, {world.size(), device.kind, on_one_node(*network), saved.point},
                             unopened->traits())),
       workload(opened(std::move(unopened), config, world, device)),
@@ -208,6 +215,28 @@ void RunContext::make_engine(const StateReader& state, std::int64_t first_step) 
     note(coarsest_shards(layout, step, world.size()).text(optimizer->state_bytes_per_parameter()));
 }
 
+/// A remote disk gets the records that its ranks read before they connect, such as the config. They are
+/// written from that host's own files, and never into another run.
+void RunContext::prepare_disks() {
+  const std::string& directory = options.run_directory;
+  if (!disks.are_separate && !saved.checkpoint) disks = find_disks(directory, control);
+  if (!disks.are_separate) return;
+  note("the ranks do not share the run directory: its checkpoints are stored on " + this_host());
+  control.run_on_all([&] {
+    if (!disks.leads_remote) return;
+    const std::int64_t step = newest_step(checkpoints_of(directory)).value_or(0);
+    if (options.resume && step > (saved.checkpoint ? saved.checkpoint->step : 0))
+      throw Error(Fault::checkpoint,
+                  "this host has step " + std::to_string(step) + " in '" + directory +
+                      "', but the first host has not",
+                  "launch from this host, or rename its directory if that belongs to another run");
+    keeps_records_ = !holds_run(directory);
+    if (!keeps_records_) return;
+    static_cast<void>(make_run_directory(directory, "", false, stored_config_text(config), nullptr));
+    std::ofstream(directory + "/" + kRemoteFile).flush();
+  });
+}
+
 void RunContext::restore() {
   if (saved.failure) std::rethrow_exception(saved.failure);
   for (const std::string& text : saved.notes) note(text);
@@ -285,7 +314,8 @@ void RunContext::log_start() {
   note(criterion_.note);
   note(rate.note());
   note(engine->ema().warning(plan.steps));
-  for (const std::string& text : workload->start(options.run_directory, world.rank())) note(text);
+  for (const std::string& text : workload->start(options.run_directory, keeps_records_ ? 0 : world.rank()))
+    note(text);
   note(loader->tail_note());
   if (!engine->why_not_recorded().empty())
     note("running in eager mode, without a CUDA graph: " + engine->why_not_recorded());
@@ -294,6 +324,7 @@ void RunContext::log_start() {
 void RunContext::start(RunLog& run_log, const TrainingOptions& run_options) {
   log = &run_log;
   options = run_options;
+  if (!options.run_directory.empty()) prepare_disks();
   restore();
   const std::string warmup = warmup_text(run_plan.sync, plan.steps);
   note(warmup.empty() ? engine->sync_text() : warmup);

@@ -69,6 +69,7 @@ class RunContext {
   TrainingOptions options;
   const Device device;
   comm::Control control;  ///< for the training thread
+  Disks disks;            ///< of the run directory; known from start() on, and earlier if it is resumed
   SavedRun saved;
   const RunPlan run_plan;
   const std::unique_ptr<Workload> workload;
@@ -95,14 +96,16 @@ class RunContext {
   [[nodiscard]] TuneRun tune_run(const StepOptions& step);
   void autotune_and_connect(const StateReader& state, StepOptions& step);
   void make_engine(const StateReader& state, std::int64_t first_step);
+  void prepare_disks();
   void restore();
   void log_start();
 
   const bool on_plateau_ = config.part_name("rate_shape") == "plateau";
   CriterionPlan criterion_;  ///< empty without evaluation
   comm::CompressorChoice compressor_;
-  std::string autotuned_;  ///< the result of `allreduce.name: auto`
-  int saved_ranks_ = 0;    ///< that wrote the checkpoint; 0: there is none
+  std::string autotuned_;       ///< the result of `allreduce.name: auto`
+  bool keeps_records_ = false;  ///< this rank describes the run on its disk
+  int saved_ranks_ = 0;         ///< that wrote the checkpoint; 0: there is none
   /// The copies of an aborted peer all-reduce still run, and may overwrite gradients during an update. A rank
   /// finds that out only in its next all-reduce (comm/peer/board.h).
   bool peers_write_gradients_ = false;

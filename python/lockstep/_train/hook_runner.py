@@ -184,11 +184,7 @@ class HookRunner:
         """
         replica, loader, step = self.replica, self.replica.loader, call.step
         hook = " or ".join(name + "()" for name in EPOCH if self.hooks.has(name))
-        data = (
-            loader.following_edits(hook, step, replica.model, self.plan.rank == 0)
-            if loader
-            else None
-        )
+        data = loader.following_edits(hook, step, replica.model, True) if loader else None
         with (
             data or contextlib.nullcontext(),
             replica.state.editing(replica.settings.delayed, stage=True),

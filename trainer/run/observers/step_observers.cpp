@@ -9,6 +9,7 @@
 #include "core/random.h"
 #include "core/system/host_clock.h"
 #include "core/system/host_name.h"
+#include "core/system/launcher.h"
 #include "trainer/report/exchange_cost.h"
 #include "trainer/report/noise_scale.h"
 #include "trainer/run/observers/diagnosis_observer.h"
@@ -120,6 +121,25 @@ class EnergyObserver final : public StepObserver {
   double first_j_ = -1, read_at_s_ = 0;
 };
 
+/// Sends what the remote ranks have recorded for `lockstep scale` to rank 0 (tools/scaling/machine.cpp).
+class StudyFiles final : public StepObserver {
+ public:
+  explicit StudyFiles(RunContext& run) : run_(run) {}
+
+  void finish(RunEnd& /*end*/) override {
+    const char* const placement = environment_variable("LOCKSTEP_PLACEMENT");
+    if (placement == nullptr) return;
+    for (const std::string name : {"/ranks/", "/traffic-"}) {
+      const auto file = [&](int rank) { return run_.options.run_directory + name + std::to_string(rank); };
+      const std::string own = name == "/ranks/" ? placement : file(run_.control.rank());
+      run_.note(collect_files(run_.disks, own, file, run_.control));
+    }
+  }
+
+ private:
+  RunContext& run_;
+};
+
 }  // namespace
 
 StepObservers make_step_observers(RunContext& run, const Checkpointer& checkpointer) {
@@ -128,6 +148,7 @@ StepObservers make_step_observers(RunContext& run, const Checkpointer& checkpoin
   observers.push_back(std::make_unique<SimulatedDelay>(run));
   observers.push_back(std::make_unique<EnergyObserver>(run));
   observers.push_back(make_diagnosis_observer(run, checkpointer));
+  observers.push_back(std::make_unique<StudyFiles>(run));
   // The following ones communicate between steps, which asynchronous ranks cannot do.
   if (run.engine->asynchronous() != nullptr) return observers;
   observers.push_back(std::make_unique<ExchangeCostObserver>(run));

@@ -52,15 +52,22 @@ class TraceWindow final : public StepObserver {
   void after_step(const StepResult& /*result*/, double /*seconds*/) override {
     if (run_.progress.done >= to_) write();
   }
-  void finish(RunEnd& /*end*/) override { write(); }
+  void finish(RunEnd& /*end*/) override {
+    write();
+    const auto file = [&](int rank) { return file_of(rank); };
+    run_.note(collect_files(run_.disks, file(run_.world.rank()), file, run_.control));
+  }
 
  private:
+  [[nodiscard]] std::filesystem::path file_of(int rank) const {
+    return run_.options.run_directory + "/trace/rank-" + std::to_string(rank) + ".json";
+  }
+
   void write() {
     if (!trace_) return;
     run_.engine->set_trace(nullptr);
     const int rank = run_.world.rank();
-    const std::filesystem::path file = std::filesystem::path(run_.options.run_directory) / "trace" /
-                                       ("rank-" + std::to_string(rank) + ".json");
+    const std::filesystem::path file = file_of(rank);
     std::error_code ignored;
     std::filesystem::create_directories(file.parent_path(), ignored);
     if ((std::ofstream(file) << trace_text(trace_->spans(), rank)).flush())

@@ -43,6 +43,7 @@ class Loader:
         self.microbatches = 1  # per step, over all ranks
         self.own_microbatches = 1  # the most that this rank runs in a step
         self.run = ""  # the run directory
+        self.keeps_edits = False  # this rank stores them on its disk
         self.edits = EditWatch(datasets)
         self.least_samples = 1  # the minimum per microbatch when a partial batch is divided
         self.started = False  # earlier training requests are for trial passes
@@ -76,7 +77,7 @@ class Loader:
             )
             warn(f"{problem}: assign it in every epoch, or in setup()")
         self.adopt(change.edits)
-        if change.edits.values and saves and self.run:
+        if change.edits.values and saves and self.keeps_edits:
             self.edits.save(self.run, step)
 
     def _report_obstacle(self, problem: str) -> None:

@@ -376,6 +376,7 @@ class Data:
         """Records the facts in the run directory. All ranks call it once that directory exists."""
         if self._loader:
             self._loader.run = str(Path(run).absolute())
+            self._loader.keeps_edits = rank == 0
             if rank == 0:
                 write_json(Path(run, RECORD), self.facts, indent=2)
 
