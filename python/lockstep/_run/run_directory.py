@@ -36,8 +36,10 @@ from .._base.library import (
 )
 from .._base.run_files import CONFIG_FILE, SCRIPT_FILE, SUMMARY_FILE, rank_log_name
 from . import patches
+from .disks import Disks
 from .distributed.groups import Groups
 from .exits import flush_streams
+from .frozen.differences import differences
 from .observers import Observers
 from .options import Options
 from .script import OWN_EXIT
@@ -141,13 +143,16 @@ class RunDirectory:
         opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
         if isinstance(opened, LockstepError):
             if self.rank == 0:
-                _print_error(opened, "config error" if opened.status == CONFIG else "busy error")
+                kind = "config error" if opened.status == CONFIG else "busy error"
+                _print_error(opened, kind + self._first_host())
             self._end_before_start(opened)
         assert opened is not None
         self.path, self.launch = opened
         self.is_numbered = not options.run_directory
-        # Rank 0 has created the directory, but the nodes may share no file system.
-        os.makedirs(self.path, exist_ok=True)
+        self.disks = Disks(groups.world, Path(self.path))
+        if not os.path.isdir(self.path):  # this host may not create rank 0's path
+            self.path = os.path.abspath(Path("runs", Path(self.path).name))
+            os.makedirs(self.path, exist_ok=True)
         try:
             self.log = os.open(
                 f"{self.path}/{rank_log_name(self.rank)}",
@@ -159,6 +164,10 @@ class RunDirectory:
         # These references keep the streams open if the script replaces sys.stdout by a wrapper.
         self.streams = _copy_streams(self.log, groups.world.place.size)
         faulthandler.enable(2)
+        if self.disks.are_separate:
+            self.note(f"the run directory is not shared: the results are on {groups.hosts[0]}")
+        for warning in differences(options.command, self.disks):
+            self.note(warning)
 
     @staticmethod
     def _open(options: Options) -> tuple[str, str] | LockstepError:
@@ -209,6 +218,13 @@ class RunDirectory:
                 found.append((each.stat().st_mtime, each))
         return max(found)[1] if found else None
 
+    def collect_study_files(self) -> None:
+        """Collective. Sends rank 0 what the ranks on other disks have recorded for a study."""
+        if self.disks.are_separate and (placement := os.environ.get("LOCKSTEP_PLACEMENT")):
+            self.disks.collect(Path(placement), f"{self.path}/ranks/")
+            traffic = os.environ["LOCKSTEP_TRAFFIC"]
+            self.disks.collect(Path(f"{traffic}{self.rank}"), traffic)
+
     def refuse(self, error: LockstepError) -> NoReturn:
         """Collective. Ends the job with a checkpoint error, before the script has started."""
         self.report_common(error, "checkpoint error")
@@ -218,7 +234,11 @@ class RunDirectory:
         """Records and prints an error that all ranks have, on rank 0 only."""
         if self.rank == 0:
             self.record(**_failure_fields(error, f"{kind}: {error.message}"))
-            _print_error(error, kind)
+            _print_error(error, kind + self._first_host())
+
+    def _first_host(self) -> str:
+        """Returns the origin of an error that rank 0 reports, if the job has several hosts."""
+        return f" [rank 0 on {self.groups.hosts[0]}]" if len(set(self.groups.hosts)) > 1 else ""
 
     def _end_before_start(self, error: LockstepError) -> NoReturn:
         self.groups.close(error.status)

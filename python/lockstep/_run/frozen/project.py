@@ -113,6 +113,26 @@ class StaticImports(LocalModules):
             yield pattern
 
 
+def _main_and_home(command: list[str]) -> tuple[str, str]:
+    """Returns the script's file, or "" for a module, and the first directory of its sys.path."""
+    if command[0] == "-m":
+        return "", os.getcwd()
+    main = os.path.join(command[0], "__main__.py") if os.path.isdir(command[0]) else command[0]
+    return key_of(main), os.path.dirname(os.path.realpath(main))
+
+
+def imported_files(command: list[str]) -> dict[str, Source]:
+    """Returns the script, and the local modules that its import statements lead to."""
+    main, home = _main_and_home(command)
+    files = {main: read_source("", main) or Source.of("", b"")} if main else {}
+    text = (files[main].content or b"") if main else f"import {command[1]}.__main__".encode()
+    sys.path.insert(0, home)
+    local = StaticImports(os.path.join(home, "-"), os.getcwd(), {}, lambda *_: None, False)
+    local.scan(text)
+    sys.path.remove(home)
+    return files | {key_of(path): source for path, source in local.used.items()}
+
+
 class Project:
     """The files of `command`, which is SCRIPT ARGS or -m MODULE ARGS, relative to the working
     directory."""
@@ -130,10 +150,7 @@ class Project:
         self.barren_entries = 0  # listed since the last file of code or configuration
         self.is_cut = False  # the search has reached a limit
         self.walked: set[str] = set()
-        main = os.path.join(command[0], "__main__.py") if os.path.isdir(command[0]) else command[0]
-        self.main = "" if command[0] == "-m" else key_of(main)
-        # Python puts this directory first in the script's sys.path.
-        self.home = os.path.dirname(os.path.realpath(main)) if self.main else os.getcwd()
+        self.main, self.home = _main_and_home(command)
         self.repository = (git(self.home, "rev-parse", "--show-toplevel") or "").removesuffix("\n")
         patterns = ["*" + each for each in (*CONFIG_SUFFIXES, ".json")]
         listed = git(self.repository, "ls-files", "-z", *patterns) if self.repository else ""
@@ -144,7 +161,7 @@ class Project:
 
         `arguments` are the script's arguments, of all tasks if the job is a sweep.
         """
-        self._add_imported()
+        self.snapshot.modules.update(imported_files(self.command))
         self.add_arguments(arguments)
         needed = [
             (path, source.name) for path, source in self.snapshot.modules.items() if source.name
@@ -168,23 +185,6 @@ class Project:
         by_mode = readers_of(file, inside=file), readers_of(script, inside=script)
         by_path = readers_of(file, inside=fork), readers_of(script, inside=fork)
         return any(common_readers(own, other) != other for own, other in (by_mode, by_path))
-
-    def _add_imported(self) -> None:
-        """Adds the script, and the local modules that its import statements lead to."""
-        if self.main:
-            source = read_source("", self.main) or Source.of("", b"")
-            self.snapshot.modules[self.main] = source
-            text = source.content or b""
-        else:
-            text = f"import {self.command[1]}.__main__".encode()
-        sys.path.insert(0, self.home)
-        local = StaticImports(
-            os.path.join(self.home, "-"), os.getcwd(), {}, lambda path, current: None, False
-        )
-        local.scan(text)
-        sys.path.remove(self.home)
-        for path, source in local.used.items():
-            self.snapshot.modules[key_of(path)] = source
 
     def add_arguments(self, arguments: list[str]) -> None:
         """Adds the files that the arguments name.

@@ -23,6 +23,7 @@ from ..._base.user_code import is_script_thread
 from ..compression.stored import UNREADABLE
 from ..distributed.context import Context
 from ..observers import Observer
+from ..restart.copies import COPIES_DIRECTORY, Copies
 
 FORMAT = 1
 # Momentum m amplifies updates up to 1 / (1 - m) times. DiLoCo's 0.9 was tuned for 50 to 500 steps.
@@ -42,6 +43,8 @@ class RuleState(Observer):
         # These references keep the state of a DistributedOptimizer after the script has dropped it.
         self.instances: list[LocalSteps] = []
         self.source = directory.left_at_stop(OUTER_STATE_FILE) or self.path
+        if directory.disks.are_separate:
+            self.source = self._copy_of_first_disk()
         stored = self._read()
         launches = self.world.allgather_object(stored.get("launch"))
         self.has_stored = launches[0] is not None
@@ -58,6 +61,14 @@ class RuleState(Observer):
                 f"warning: an outer momentum of {rule.momentum:g} is meant for long periods; if "
                 f"the loss oscillates, set sync.{rule.name}.momentum=0.6"
             )
+
+    def _copy_of_first_disk(self) -> Path:
+        """Collective. Returns where this rank finds the file that rank 0 has stored."""
+        copy = self.source if self.directory.disks.keeper == 0 else self.path
+        if not self.world.broadcast_object(self.source.exists()):
+            return copy
+        elsewhere = Path(self.directory.path, COPIES_DIRECTORY, "outer")
+        return Copies(self.world, copy, []).complete(elsewhere)
 
     def _read(self) -> dict[str, Any]:
         """Returns the stored state, or nothing if it is missing, damaged or of another rule."""

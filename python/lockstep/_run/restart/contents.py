@@ -36,6 +36,8 @@ ELEMENT_BYTES = {"Double": 8, "Long": 8, "Float": 4, "Int": 4, "Half": 2, "BFloa
 HEAD_BYTES = 4096
 LARGEST_PARSED_BYTES = 256 << 20
 TRUNCATED = "is truncated"
+# The modification time of a file that copies.py has brought from another host.
+COPY_TIME_NS = 10**18
 
 
 class File(NamedTuple):

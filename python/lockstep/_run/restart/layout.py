@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from . import contents
-from .contents import STATE_SUFFIX, File, Kind
+from .contents import COPY_TIME_NS, STATE_SUFFIX, File, Kind
 from .listing import SKIPPED_DIRECTORIES, Listing, is_aside
 
 STEP_WORD = r"(?:checkpoint|ckpt|step|epoch|iter(?:ation)?)"
@@ -151,6 +151,11 @@ class Candidate:
         return sorted(last | nested)
 
 
+def _saved_here(files: list[File]) -> tuple[File, ...]:
+    """Returns the files without the shards of other hosts, which the next save would lack."""
+    return tuple([each for each in files if each.modified_ns != COPY_TIME_NS] or files)
+
+
 def candidate_at(path: Path, is_declared: bool = False) -> Candidate | None:
     """Returns a file, or a directory with all its files, as a candidate. Without files, returns
     None."""
@@ -158,7 +163,7 @@ def candidate_at(path: Path, is_declared: bool = False) -> Candidate | None:
         files = Listing(path).files if path.is_dir() else [File.at(path)]
     except OSError:
         return None
-    return Candidate(path, tuple(files), is_declared) if files else None
+    return Candidate(path, _saved_here(files), is_declared) if files else None
 
 
 def is_one_save(directory: Path, files: list[File]) -> bool | None:
@@ -323,7 +328,7 @@ def _grouped(root: Path, files: list[File]) -> Iterator[Candidate]:
         yield Candidate(together[0].path, together)
     for owner, inside in owned.items():
         assert owner is not None
-        yield Candidate(owner, tuple(inside))
+        yield Candidate(owner, _saved_here(inside))
 
 
 class Place:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import socket
 from collections import deque
 from pathlib import Path
 
@@ -20,8 +21,11 @@ from ..distributed.groups import Groups
 from ..observers import Observer, Observers
 from ..options import Options
 from ..run_directory import RunDirectory
+from .comparison import Order, order_of
+from .contents import File
+from .copies import COPIES_DIRECTORY, Copies
 from .finder import Finder
-from .layout import Candidate, Place
+from .layout import Candidate, Place, shown
 from .origin import FOR_A_NEW_EXPERIMENT, origin_warnings
 from .record import Record, Save, records_beside
 from .recorder import Recorder
@@ -63,10 +67,17 @@ class Restart(Observer):
         # The path and the size in bytes of the latest save, which another thread takes from here.
         self.new_saves: deque[tuple[str, int]] = deque(maxlen=1)
         # Rank 0 chooses for all ranks, because other nodes may have cached an older listing.
-        added = self.world.allgather_object(self._begin() if directory.rank == 0 else None)[0]
-        if isinstance(added, LockstepError):
-            directory.refuse(added)
-        self.added: list[str] = added or []
+        chosen = self.world.broadcast_object(self._begin() if directory.rank == 0 else [])
+        if isinstance(chosen, LockstepError):
+            directory.refuse(chosen)
+        try:
+            self.added = self._arguments_for(*chosen) if chosen else []
+        except LockstepError as error:
+            if error.status != CHECKPOINT:
+                raise
+            directory.refuse(error)
+        if options.on_restart and directory.disks.are_separate:
+            self._warn_of_later_checkpoints()
         self.command = options.command + self.added
         if directory.rank == 0:
             self.repeats = Repeats(
@@ -78,21 +89,22 @@ class Restart(Observer):
     def _begin(self) -> list[str] | LockstepError:
         """Chooses the checkpoint and starts the recorder, on rank 0.
 
-        Returns the arguments to add to the script's, or the error that all ranks must report.
+        Returns the result of _choose(), or the error that all ranks must report.
         """
         options, run = self.options, Path(self.directory.path)
         try:
             finder = Finder(self.place, Record.read(run), is_named=bool(options.checkpoints))
-            added = self._resume_arguments(finder, run) if options.on_restart else []
+            chosen = self._choose(finder, run) if options.on_restart else []
         except LockstepError as error:
             return error
         self.recorder = Recorder(finder, self.saves, run)
         self.recorder.begin()
         self.first_progress = finder.record.progress
-        return added
+        return chosen
 
-    def _resume_arguments(self, finder: Finder, run: Path) -> list[str]:
-        """Returns the arguments of --on-restart, or none if the script starts afresh.
+    def _choose(self, finder: Finder, run: Path) -> list[str]:
+        """Returns the path of the checkpoint and the names of its companions, or nothing if the
+        script starts afresh. A path is relative if the user's was, because hosts may differ in it.
 
         Raises LockstepError if a checkpoint may exist, but none can be chosen.
         """
@@ -105,21 +117,59 @@ class Restart(Observer):
             option = f"--start-from {options.start_from}"
             self.directory.note(f"an earlier launch of this run has applied {option}")
 
+        files: list[File] = []
+
         def warnings_about(checkpoint: Candidate) -> list[str]:
+            files.extend([*checkpoint.files, *checkpoint.optimizer_files])
             return origin_warnings(checkpoint, options.command, record, records_beside(run))
 
         needs_path = any("{checkpoint}" in each for each in options.on_restart)
         path, lines = resume_path(finder, needs_path, warnings_about)
         if applies_start_from:
             _record_start_from(record, run)
-        added = []
         if path is not None:
-            added = [each.replace("{checkpoint}", str(path)) for each in options.on_restart]
-            text = shlex.join(added)
+            text = shlex.join(self._arguments(path))
             lines.append(f"found the checkpoint {path}; adding {text} to the script's arguments")
         for line in lines:
             self.directory.note(line)
-        return added
+        if path is None:
+            return []
+        is_relative = options.checkpoints and not os.path.isabs(options.checkpoints)
+        companions = [each.path.name for each in files if each.path.parent == path.parent]
+        return [shown(path) if is_relative else str(path), *companions]
+
+    def _arguments(self, path: Path) -> list[str]:
+        return [each.replace("{checkpoint}", str(path)) for each in self.options.on_restart]
+
+    def _arguments_for(self, checkpoint: str, *companions: str) -> list[str]:
+        """Collective. Brings the checkpoint to all disks, and returns the arguments to add."""
+        path = Path(checkpoint).absolute()
+        copies = Copies(self.world, path, list(companions))
+        own = copies.complete(Path(self.directory.path, COPIES_DIRECTORY))
+        host = socket.gethostname() if own != path else ""
+        hosts = sorted(set(filter(None, self.world.allgather_object(host))))
+        problem = f"{checkpoint} differs or cannot be written on {', '.join(hosts)}"
+        if hosts and self._arguments(path) == self.options.on_restart:
+            hint = "rename it there, or pass {checkpoint} in --on-restart"
+            raise LockstepError(problem, hint, CHECKPOINT)
+        if hosts:
+            self.directory.note(
+                f"warning: {problem}; it stays as it is, and the script gets a copy of rank 0's"
+            )
+        return self._arguments(own)
+
+    def _warn_of_later_checkpoints(self) -> None:
+        """Collective. Reports a checkpoint on another disk that is ahead of rank 0's, as after a
+        change in the order of the hosts. It may as well belong to another run."""
+        newest = self.recorder.newest if self.recorder else None
+        counters = self.world.broadcast_object(dict(newest.counters) if newest else None)
+        searches = self.directory.disks.is_keeper and self.directory.rank > 0
+        own = Finder(self.place, Record()).choose(needs_path=False).chosen if searches else None
+        if own and (counters is None or order_of(own.counters, counters) == Order.AHEAD):
+            self.directory.print(
+                f"warning: {socket.gethostname()} has the checkpoint {shown(own.candidate.path)}, "
+                "which is ahead of the first host's; to resume from it, give that host rank 0"
+            )
 
     def install(self) -> None:
         """Begins to observe the script's calls of torch.save() and lockstep.saved()."""
