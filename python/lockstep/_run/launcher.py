@@ -323,6 +323,7 @@ class Launcher:
         if self.rule_state is not None:
             fields.update(self.rule_state.finish(stopped=bool(reason)))
         self.startup.finish(is_done=not reason)
+        self.directory.collect_study_files()
         self.log.close(
             status, {**fields, **nonfinite, **self.monitor.finish(prints=not divergence)}
         )
