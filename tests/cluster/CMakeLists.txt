@@ -63,6 +63,12 @@ if(Python3_FOUND)
                                           ${CMAKE_CURRENT_SOURCE_DIR}/survivors.py $<TARGET_FILE:lockstep>)
   set_tests_properties(cluster.chaos cluster.survivors PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 300 RUN_SERIAL TRUE)
 endif()
+# Workstations with separate disks and unreachable interfaces.
+foreach(group train scripts start)
+  add_test(NAME cluster.workstations_${group} COMMAND ${slow_link} --hosts 3 --mbit 0 -- python3 -B
+                                                      ${CMAKE_CURRENT_SOURCE_DIR}/workstations.py $<TARGET_FILE:lockstep> ${group})
+  set_tests_properties(cluster.workstations_${group} PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 600 PROCESSORS 2)
+endforeach()
 # A slow link that `lockstep scale` names as the cause.
 add_test(NAME cluster.scale COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/scale_test.sh ${slow_link} $<TARGET_FILE:lockstep>)
 set_tests_properties(cluster.scale PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 240 PROCESSORS 2)
