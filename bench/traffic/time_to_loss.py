@@ -58,7 +58,11 @@ class Benchmark:
             ours = [setting] if "=" in setting else None
             script = [str(HERE / "observed.py"), "none" if ours else setting, SEEDS]
             script += [str(HERE / "char_gpt.py"), str(self.text), *MODEL, "--seed={seed}"]
-            script += [f"--steps={steps}", f"--eval-every={EVERY}", f"--eval-from={FIRST_EVALUATION}"]
+            script += [
+                f"--steps={steps}",
+                f"--eval-every={EVERY}",
+                f"--eval-from={FIRST_EVALUATION}",
+            ]
             command = [SLOW_LINK, "--mbit", str(mbit), "--"]
             command += launch_command(self.program, ours, script, 1)
             with stored.with_suffix(".partial").open("w") as file:
@@ -120,7 +124,9 @@ def draw(times: dict[str, dict[int, list[float]]], file: Path) -> None:
     colours = ["#555555", "#e69f00", "#009e73", "#cc79a7", "#0072b2", "#56b4e9"]
     baseline = {mbit: statistics.median(each) for mbit, each in times["torchrun"].items()}
     for (method, points), colour, marker in zip(times.items(), colours, "s^vDoP"):
-        rows = {mbit: sorted(baseline[mbit] / s for s in each) for mbit, each in points.items() if each}
+        rows = {
+            mbit: sorted(baseline[mbit] / s for s in each) for mbit, each in points.items() if each
+        }
         least, middle, most = ([row[column] for row in rows.values()] for column in range(3))
         label = method if rows else f"{method}: misses the loss"
         axes.plot(list(rows), middle, label=label, color=colour, marker=marker)

@@ -41,7 +41,8 @@ bool is_long_enough(const LinkProbe& probe, double step_s) {
 
 /// Returns the finest level that waits for less than `share` of its step, or is about the fastest.
 std::size_t finest(const std::vector<double>& waits, double compute_s, double share) {
-  const double enough_s = std::max(compute_s / (1 - share), (compute_s + std::ranges::min(waits)) / (1 - kMargin / 2));
+  const double enough_s =
+      std::max(compute_s / (1 - share), (compute_s + std::ranges::min(waits)) / (1 - kMargin / 2));
   const auto suffices = [&](double wait_s) { return compute_s + wait_s <= enough_s; };
   return static_cast<std::size_t>(std::ranges::find_if(waits, suffices) - waits.begin());
 }
@@ -90,7 +91,7 @@ std::vector<double> AutoChoice::predicted_waits() {
   for (const LevelCost& level : probe_.levels) {
     const Excess& known = excess_.at(waits.size());
     const bool holds = static_cast<double>(count_ - known.step) < kMemorySteps &&
-are_alike(ratio, known.transfer_per_compute);
+                       are_alike(ratio, known.transfer_per_compute);
     const double link_s = link_wait_s(level, transfer_s), saved_s = transfer_s * (own.share - level.share);
     double wait_s = link_s + (holds ? known.seconds : saved_s > 0 ? 0 : excess_s);
     if (saved_s >= 0) wait_s = std::max(wait_s, own_s + excess_s - saved_s);  // it saves only its bytes
@@ -104,7 +105,8 @@ bool AutoChoice::changes_level() {
   const std::size_t earlier = std::exchange(wanted_, std::min(level_, probe_.levels.size() - 1));
   if (wanted_ < level_) return true;
   const std::vector<double> waits = predicted_waits();
-  const std::size_t usual = finest(waits, compute_s_, kMargin), strict = finest(waits, compute_s_, kMargin / 2);
+  const std::size_t usual = finest(waits, compute_s_, kMargin),
+                    strict = finest(waits, compute_s_, kMargin / 2);
   const double step_s = compute_s_ + waits[level_];
   const auto gains = [&](std::size_t level) { return waits[level_] - waits[level] >= kMargin * step_s; };
   if (strict < level_ || gains(usual)) {
@@ -122,10 +124,12 @@ double AutoChoice::next_probe() const {
   const double step_s = compute_s_ + wait_s_, duration_s = probe_s(step_s);
   if (count_ < probing_until_ || (level_ == 0 && wait_s_ < kMargin * step_s)) return 0;
   const double change_s = wait_s_ - wait_at_probe_s_;
-  const bool has_jumped = std::abs(change_s) > std::max(kMargin * step_s, std::min(wait_s_, wait_at_probe_s_) / 2);
+  const bool has_jumped =
+      std::abs(change_s) > std::max(kMargin * step_s, std::min(wait_s_, wait_at_probe_s_) / 2);
   if (probe_.levels.empty() || (has_jumped && change_s > 0)) return duration_s / most_transfer_s();
   const auto age = static_cast<double>(count_ - probed_at_);
-  const bool is_due = has_jumped || !are_alike(compute_s_, compute_at_probe_s_) || !is_long_enough(probe_, step_s) || (wanted_ != level_ && age >= 2) ||
+  const bool is_due = has_jumped || !are_alike(compute_s_, compute_at_probe_s_) ||
+                      !is_long_enough(probe_, step_s) || (wanted_ != level_ && age >= 2) ||
                       probe_.bulk_s + 2 * probe_.latency_s <= kProbeShare * age * step_s;
   return is_due ? std::min(duration_s / probed_transfer_s(probe_), 16 * probe_.share) : 0;
 }

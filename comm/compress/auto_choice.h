@@ -1,5 +1,5 @@
-// The decisions of compress.name=auto, for `lockstep train`, scripts and own loops. A *level* is an index into
-// kAutoLevels. The caller times how long each step waits for the exchange. On request it also times a
+// The decisions of compress.name=auto, for `lockstep train`, scripts and own loops. A *level* is an index
+// into kAutoLevels. The caller times how long each step waits for the exchange. On request it also times a
 // *probe*: an exact all-reduce of a share of the gradients' bytes, on the idle link. From both, AutoChoice
 // predicts the wait at every level, so it never compares whole steps of different times.
 #pragma once

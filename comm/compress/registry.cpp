@@ -12,10 +12,7 @@ std::unique_ptr<Compressor> no_compressor(const Options&, const CompressorContex
 
 constexpr CompressorRegistry::Row kNone{"none", "no gradient compression", {}, no_compressor};
 constexpr CompressorRegistry::Row kAuto{
-    "auto",
-    "none, int8, int4 or int2: the finest that the measured link allows",
-    {},
-    no_compressor};
+    "auto", "none, int8, int4 or int2: the finest that the measured link allows", {}, no_compressor};
 
 }  // namespace
 

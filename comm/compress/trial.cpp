@@ -55,7 +55,8 @@ TrialExchange::TrialExchange(const std::string& name, const SlotLayout& layout, 
 }
 
 StepTime TrialExchange::step(const Pass& pass, Stream& compute) {
-  const auto step = make_stopwatch(compute.device()), wait = make_stopwatch(compute.device()), overlap = make_stopwatch(compute.device());
+  const auto step = make_stopwatch(compute.device()), wait = make_stopwatch(compute.device()),
+             overlap = make_stopwatch(compute.device());
   bool is_first = true;
   const auto completed = [&](int slots) {
     if (std::exchange(is_first, false)) overlap->start(compute);
@@ -98,7 +99,8 @@ CompressorCost compressor_cost(const std::string& name, int ranks, Device device
   TrialExchange trial(name, layout, *collectives, {.device = device});
   std::array<double, 4> times{};  // the first step allocates
   for (double& each : times) each = trial.step([](const auto&) {}, *compute).step_s;
-  return {std::ranges::min(times) / (kSide * kSide), compression_ratio(layout, std::max(ranks, 2), {.name = name})};
+  return {std::ranges::min(times) / (kSide * kSide),
+          compression_ratio(layout, std::max(ranks, 2), {.name = name})};
 }
 
 }  // namespace lockstep::comm

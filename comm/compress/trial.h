@@ -31,7 +31,8 @@ class TrialExchange {
 };
 
 /// Returns the bytes of an uncompressed all-reduce, divided by those that rank 0 sends with `options`.
-[[nodiscard]] double compression_ratio(const SlotLayout& layout, int ranks, const CompressionOptions& options);
+[[nodiscard]] double compression_ratio(const SlotLayout& layout, int ranks,
+                                       const CompressionOptions& options);
 
 /// What a compressor at its default settings costs and saves.
 struct CompressorCost {

@@ -62,7 +62,9 @@ def test_slow_link_gets_the_coarsest_level_that_is_allowed(scripts, script, sett
     scripts.run(*overrides(SLOW + settings), "train.py", 12 if settings else DECIDED, ranks=2)
     levels = ["int4"] if settings else ["int4", "int2"]
     assert selected(scripts.log) == levels and not scripts.warnings()
-    before, after = map(float, re.search(r"was (\S+) ms with none, and is (\S+)", scripts.log).groups())
+    before, after = map(
+        float, re.search(r"was (\S+) ms with none, and is (\S+)", scripts.log).groups()
+    )
     assert 700 < before < 1000 and 90 < after < 250
     torch.testing.assert_close(*scripts.saved("weights", 2), rtol=0, atol=0)
     history = scripts.read("summary.json")["compression_levels"]

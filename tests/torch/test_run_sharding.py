@@ -209,7 +209,11 @@ def test_settings_that_cannot_apply_say_so(scripts):
     "script, settings, advice",
     [
         (DDP_SCRIPT + "for _ in range(16): step()", [], "--set compress.name=auto"),
-        (DDP_SCRIPT + "for _ in range(24): step()", ["compress.name=int4"], "--set preset=across_sites"),
+        (
+            DDP_SCRIPT + "for _ in range(24): step()",
+            ["compress.name=int4"],
+            "--set preset=across_sites",
+        ),
         (DDP_SCRIPT + "for _ in range(24): step()", ["sync.name=hybrid"], "--set sync.period=4"),
         (FSDP.replace("else 8", "else 13"), [], "--set fsdp.within_nodes=true"),
     ],

@@ -192,7 +192,8 @@ void RunContext::make_engine(const StateReader& state, std::int64_t first_step) 
   if (chooses_schedule(config)) autotune_and_connect(state, step);
   fit_buckets(step, layout);
   compressor_ = known_compressor(state, step.exchange.compression.name);
-  if (compressor_.compressor.empty()) compressor_ = choose_compressor(tune_run(step), step, *gradients, optimizer->opaque());
+  if (compressor_.compressor.empty())
+    compressor_ = choose_compressor(tune_run(step), step, *gradients, optimizer->opaque());
   note(compressor_.why);
   adopt(compressor_.compressor, state, step.exchange.compression);
   step.exchange.compression.tally = std::make_shared<comm::CompressionTally>();

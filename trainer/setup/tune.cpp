@@ -128,7 +128,8 @@ void take_least(const TuneRun& run, std::span<double> times) {
 
 /// Collective. Without an audit, the last level is not safe. Muon loses accuracy with fewer than 8 bits, and
 /// the user's own optimizer may be one of its kind.
-std::vector<comm::LevelCost> level_costs(const TuneRun& run, comm::CompressionOptions options, bool has_own_optimizer) {
+std::vector<comm::LevelCost> level_costs(const TuneRun& run, comm::CompressionOptions options,
+                                         bool has_own_optimizer) {
   const bool needs_8_bits = has_own_optimizer || run.config.untracked().part_name("optimizer") == "muon";
   const SlotLayout& layout = run.replica.store().layout();
   const int ranks = std::max(run.world.size(), 2);
@@ -171,7 +172,8 @@ comm::CompressorChoice choose_compressor(const TuneRun& run, const StepOptions& 
   comm::AutoDecision decision;
   for (int steps = 0; !decision.is_steady && steps < kMostTrialSteps; ++steps) {
     if (!trial) {
-      trial.emplace(comm::kAutoLevels.at(decision.level), run.replica.store().layout(), collectives, step.exchange);
+      trial.emplace(comm::kAutoLevels.at(decision.level), run.replica.store().layout(), collectives,
+                    step.exchange);
     }
     const comm::StepTime own = trial->step(pass, run.compute);
     std::array least{(own.step_s - own.wait_s) * passes_per_exchange, own.wait_s, own.hidden_s};

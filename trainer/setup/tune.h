@@ -45,7 +45,8 @@ struct TuneRun {
 
 /// Collective, blocks. Times passes over real batches together with their exchange, and updates nothing.
 [[nodiscard]] comm::CompressorChoice choose_compressor(const TuneRun& run, const StepOptions& step,
-                                                       comm::Collectives& collectives, bool has_own_optimizer);
+                                                       comm::Collectives& collectives,
+                                                       bool has_own_optimizer);
 
 /// The choice with the ranks that it was made for, as files and checkpoints keep it.
 [[nodiscard]] std::string choice_text(const comm::Choice& choice, const TuneRun& run);

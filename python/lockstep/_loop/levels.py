@@ -19,7 +19,9 @@ from .._base.group import Group
 class LoopLevels(Levels):
     """The levels of an exchange of the library, which counts the exact steps itself."""
 
-    def __init__(self, setting: CompressionPlan, group: Group, period: int = 0, model: Group | None = None) -> None:
+    def __init__(
+        self, setting: CompressionPlan, group: Group, period: int = 0, model: Group | None = None
+    ) -> None:
         """With a `period`, the exchange has the deltas of a rule, for the ranks of `model`."""
 
         def say(text: str) -> None:

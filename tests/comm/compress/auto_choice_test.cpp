@@ -66,8 +66,11 @@ class Training {
 
   LinkProbe probe(int number, double share) {
     const auto noisy = [&](double seconds) { return seconds * (0.9 + 0.25 * uniform(noise_)); };
-    LinkProbe probe{noisy(job_.latency_s), noisy(job_.latency_s + share * job_.transfer_s(number)), share,
-                    share >= 1, {}};
+    LinkProbe probe{noisy(job_.latency_s),
+                    noisy(job_.latency_s + share * job_.transfer_s(number)),
+                    share,
+                    share >= 1,
+                    {}};
     for (std::size_t level = 0; level < kShares.size(); ++level)
       probe.levels.push_back({kShares.at(level), noisy(encode_s(level))});
     return probe;

@@ -150,7 +150,9 @@ def _compress(context: Context, model: torch.nn.Module) -> None:
             private.after_fsdp_backward(layer, callback)
 
 
-def _before_reduce(records: list[Any], gradients: list[Any], *arguments: object, **named: object) -> None:
+def _before_reduce(
+    records: list[Any], gradients: list[Any], *arguments: object, **named: object
+) -> None:
     """Notes a call of FSDP's foreach_reduce(), whose records omit the unused parameters."""
     for each in *arguments, *named.values():
         if isinstance(each, ReduceScatter):

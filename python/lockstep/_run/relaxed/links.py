@@ -31,7 +31,11 @@ class TorchLinks(Links):
             [ranks[first : first + self.members] for first in ranks[:: self.members]]
         )
         self.across = self._own_group([ranks[each :: self.members] for each in range(self.members)])
-        self.deltas = Average(context, self.across, self, rule.period, model=list(ranks)) if self.groups > 1 else None
+        self.deltas = (
+            Average(context, self.across, self, rule.period, model=list(ranks))
+            if self.groups > 1
+            else None
+        )
         self.has_averaged = False
         # The models since the last synchronisation, by id(), and the buffers that DDP leaves out.
         self.modules: dict[int, tuple[nn.Module, set[str]]] = {}
