@@ -1,8 +1,8 @@
 """A character-level GPT for torchrun, with DDP or FSDP2. It knows nothing of Lockstep.
 
 Rank 0 prints one line of JSON: the validation loss, the mean step time, and the bytes per step on
-the network interface of its host, in both directions together. The line also has the seconds of each
-step without evaluations, and with --eval-every a curve of the validation loss.
+the network interface of its host, in both directions together. The line also has the seconds of
+each step without evaluations, and with --eval-every a curve of the validation loss.
 """
 
 from __future__ import annotations

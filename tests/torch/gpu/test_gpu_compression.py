@@ -229,7 +229,8 @@ def test_auto_counts_only_the_waits_of_the_compute_stream(scripts, link_mb_s, is
         (net(x) - x).square().mean().backward()
         optimizer.step()
         counted = gpu.counters(before)
-        waits += (counted["host_waits"] + counted["pacing_waits"]) * (step > 7 and step != 15)
+        is_steady = step > 5 and step not in (8, 16)  # these wait without auto too
+        waits += (counted["host_waits"] + counted["pacing_waits"]) * is_steady
     torch.save(waits, f"cuda.{{rank}}")
     """
     scripts.write(START, counts)

@@ -187,14 +187,19 @@ class Levels:
             elif is_bad:
                 self.limits[name] = levels[levels.index(compressor) - 1]
                 moved[name] = share
-            elif compressor == self.choice.name == "int4" and self.audit.is_full(share, PROBATION):
-                self.has_audited_int4 = True
-                if share.mean > SHARE_LIMIT / HEADROOM:
-                    self.limits[name] = compressor
+            elif compressor == self.choice.name == "int4":
+                self._end_probation(name, share)
         if moved and self.choice.name != "none":
             finer = " or ".join(sorted({self.limits[name] for name in moved}))
             self.say(f"compress.name=auto takes a finer level, {finer}, for {_harm(moved)}")
         self._propose_rules(named)
+
+    def _end_probation(self, name: str, share: Share) -> None:
+        """Allows int2 once int4 has enough audits, except for a tensor without headroom."""
+        if self.audit.is_full(share, PROBATION):
+            self.has_audited_int4 = True
+            if share.mean > SHARE_LIMIT / HEADROOM:
+                self.limits[name] = "int4"
 
     def _propose_rules(self, shares: Mapping[str, Share]) -> None:
         """Warns once. If later tensors need more rules, a note has all of them."""
