@@ -174,6 +174,17 @@ def test_resumed_script_starts_from_its_level_until_it_completes(scripts):
     assert "auto starts from" not in scripts.log
 
 
+def test_later_models_decide_anew(scripts):
+    folds = """
+    for fold in range(3):
+        model = DDP(net)
+        for _ in range(4): step()
+    """
+    scripts.write(DDP_SCRIPT, folds)
+    scripts.run(*overrides([AUTO, "debug.link=2Mbit,50us"]), ranks=3)
+    assert selected(scripts.log) == ["int4"] * 3 and "starts from" not in scripts.log
+
+
 def test_state_of_an_own_loop_has_the_choice(scripts):
     scripts.write(
         OWN_LOOP,

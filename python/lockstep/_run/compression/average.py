@@ -79,7 +79,7 @@ class Average:
         self.audit = Audit(self._sum, ranks.size, ranks.rank if scatters else None)
         self.levels = Levels(setting, self.choice, self.audit, context.findings, self._say, period)
         self.levels.optimizers = set() if period else context.stored.optimizer_types
-        if context.stored.choices:
+        if setting.levels:
             name, limits = self.deciders.broadcast_object(context.stored.choice(self.key))
             if name in setting.levels:
                 self.levels.resume(name, limits)
