@@ -59,9 +59,8 @@ def _exceeds(share: Share, is_suspect: bool) -> bool:
 def _may_amplify_noise(optimizer: type) -> bool:
     """Returns whether an optimizer class is Muon, or unknown. Muon scales up the weak directions of
     a matrix, which four bits drown, and the audit of single weights does not see that."""
-    return not optimizer.__module__.startswith("torch.") or optimizer is vars(torch.optim).get(
-        "Muon"
-    )
+    is_muon = optimizer is vars(torch.optim).get("Muon")
+    return is_muon or not optimizer.__module__.startswith("torch.")
 
 
 class Levels:

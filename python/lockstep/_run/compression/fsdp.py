@@ -70,7 +70,8 @@ class Replicas:
         gradients = {name: each.grad for name, each in parameters.items() if each.grad is not None}
         if self.average.plan.label:
             self._send(gradients)
-        self.average.end_step({name: parameters[name] for name in gradients}, gradients)
+        trained = {name: each for name, each in parameters.items() if each.requires_grad}
+        self.average.end_step(trained, gradients)
 
     def _send(self, gradients: dict[str, Any]) -> None:
         shards = {name: each.to_local() for name, each in gradients.items()}
