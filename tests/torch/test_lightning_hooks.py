@@ -88,6 +88,20 @@ def test_a_dataset_that_the_epoch_hook_changes(project, workers):
     assert_weights(project.weights(), by_lightning(project)[1])
 
 
+def test_resume_stops_if_a_host_lacks_the_changes_of_a_dataset(project):
+    hook = """
+    import os
+    from lockstep._train.data import edits
+    if "1" in (os.getenv("OMPI_COMM_WORLD_RANK"), os.getenv("PMI_RANK")):
+        edits.DIRECTORY = "on-another-disk"
+    class Net(Base):
+        def on_train_epoch_start(self): self.samples.level += 0.5
+    """
+    write(project, hook)
+    project.train("train.steps=6", ranks=2)
+    assert "copy data-edits" in project.resume("train.steps=12", ranks=2, status=2)
+
+
 def test_epoch_hook_changes_the_true_weights_under_a_delayed_rule(project):
     hook = """
     class Net(Base):

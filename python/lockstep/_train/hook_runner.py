@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from .._base.kept.code import replacing
 from .._base.library import LockstepError
 from .._base.messages import note, warn_at_once
 from .checks.hook_check import calls, keeping_metrics, watching_data
+from .data.edits import DIRECTORY
 from .command_job import Mode
 from .own_optimizer import OwnOptimizer
 from .recipe.lightning_hooks import (
@@ -72,6 +74,7 @@ class HookRunner:
         # Closing this restores the torchmetrics objects of training after an evaluation.
         self.training_metrics = contextlib.ExitStack()
         self.reported = -1
+        self.awaits_edits = self.together and self.plan.ranks > 1 and hooks.has(*EPOCH)
         replica.before_step, replica.before_evaluation = self.before_step, self._before_evaluation
         if hooks.closed:
             hooks.guard = self._guard
@@ -133,6 +136,8 @@ class HookRunner:
         if not hooks.has(*PASS, *UPDATE, *EPOCH):
             return
         self.training_metrics.close()
+        if self.awaits_edits:
+            self._require_equal_edits(step)
         between_epochs = hooks.has(*EPOCH) and step % self.script.task.steps_per_epoch == 0
         if self.optimizer and (between_epochs or hooks.has("on_train_batch_start")):
             self.optimizer.remember_state()  # a resume repeats these hooks
@@ -149,6 +154,18 @@ class HookRunner:
             raise hooks.rejection(
                 f"after {names}, the ranks train differently: a hook uses the data of its own rank"
             )
+
+    def _require_equal_edits(self, step: int) -> None:
+        """Collective. Raises if a host has resumed without the stored edits of the datasets. They
+        are pickles, so they are not sent between hosts."""
+        loader, self.awaits_edits = self.replica.loader, False
+        if step and loader:
+            found = self._gather((len(loader.edits.all.values), socket.gethostname()))
+            if min(found)[0] < max(found)[0]:
+                raise LockstepError(
+                    f"{min(found)[1]} lacks the changes that hooks have made to the datasets",
+                    f"copy {DIRECTORY} in the run directory from {max(found)[1]} to that host",
+                )
 
     def _is_comparison_due(self, call: abi.Pass, between_epochs: bool) -> bool:
         """Returns whether to check in this step that the hooks have kept the ranks equal.
