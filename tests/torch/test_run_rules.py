@@ -278,6 +278,23 @@ def test_rank_that_evaluates_while_the_others_poll_a_file_does_not_hang(scripts)
 
 
 @pytest.mark.basic
+def test_modules_that_override_their_parameters_can_be_saved(scripts):
+    saves = """
+    from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
+    from torch.distributed.checkpoint.state_dict import get_model_state_dict
+    class Own(torch.nn.Sequential):
+        def parameters(self, recurse=True):
+            return (each for _, each in self.named_parameters())
+    model = DDP(net := Own(net[0], checkpoint_wrapper(net[2])))
+    optimizer = torch.optim.SGD(net.parameters(), lr=0.1)
+    for _ in range(11): step()
+    torch.save(get_model_state_dict(model), f"weights.{rank}")
+    """
+    scripts.write(DDP_SCRIPT, saves)
+    scripts.run("--set=preset=across_sites", ranks=2)
+    torch.testing.assert_close(*scripts.saved("weights", 2), rtol=0, atol=0)
+
+
 def test_compiled_model_gets_no_global_hook(scripts):
     compiled = "model = torch.compile(model, backend='eager')"
     scripts.write(DDP_SCRIPT, compiled, "for _ in range(8): step()")

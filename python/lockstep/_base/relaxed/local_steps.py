@@ -16,6 +16,7 @@ import torch
 from torch import nn
 from torch.optim import Optimizer
 
+from .. import torch_private
 from ..drift import next_check
 from ..stepping import Cycle
 from .meetings import Meetings, without_autograd
@@ -27,6 +28,19 @@ from .states import Event, Reason, State
 MODEL_SHARE = 0.1
 LONGEST_AUDIT_INTERVAL = 512  # backward passes
 MANY_PASSES = 4  # without a step; they are gradient accumulation only if no weight changes
+
+
+def _parameters(module: nn.Module) -> dict[int, Any]:
+    """Returns a model's parameters by id(), without calling a method that may be patched or
+    overridden."""
+    found: dict[int, Any] = {}
+    modules, seen = [module], {id(module)}
+    for each in modules:
+        found.update((id(own), own) for own in torch_private.own_parameters(each).values())
+        children = {id(own): own for own in torch_private.own_modules(each).values()}
+        modules += [own for key, own in children.items() if own is not None and key not in seen]
+        seen.update(children)
+    return found
 
 
 class LocalSteps(Meetings):
@@ -193,7 +207,7 @@ class LocalSteps(Meetings):
     def has_share(self, module: nn.Module, share: float) -> bool:
         """Returns whether the module has more than this share of the values that it follows."""
         entries = self.outer.entries
-        own = sum(each.numel() for each in module.parameters() if id(each) in entries)
+        own = sum(each.numel() for key, each in _parameters(module).items() if key in entries)
         return own > share * sum(each.anchor.numel() for each in entries.values())
 
     def state_dict(self) -> dict[str, Any]:
