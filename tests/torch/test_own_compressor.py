@@ -344,3 +344,33 @@ def test_faults_end_the_job_with_a_clear_error(scripts, project):
         assert scripts.log.count('  File "') == (1 if name == "mine.py:Raises" else 0)
     settings = "compress.name=mine.py:Flat", "compress.min_elements=1"
     assert "returned the shape" in project.train(*settings, run="other", ranks=2, status=2)
+
+
+def test_class_of_a_package_gets_names_and_aggregates(scripts):
+    (scripts.path / "methods/signs").mkdir(parents=True)
+    (scripts.path / "methods/__init__.py").write_text("class Base: average = False")
+    (scripts.path / "methods/signs/vote.py").write_text(
+        """
+from methods import Base
+class Vote(Base):
+    def compress(self, tensor, name):
+        return [tensor >= 0], 1 + (name == "2.weight")
+    def decompress(self, payload, size):
+        return (payload[0] * 2.0 - 1) * size
+    def aggregate(self, tensors):
+        return torch.stack(tensors).median(0).values
+import torch
+"""
+    )
+    compares = """
+    for _ in range(2): step()
+    x = torch.randn(16, 64)
+    own = torch.autograd.grad(net(x).square().sum(), [net[0].weight, net[2].weight])
+    optimizer.zero_grad()
+    model(x).square().sum().backward()
+    for size, (layer, gradient) in enumerate(zip((net[0], net[2]), own), 1):
+        dist.all_reduce(votes := (gradient >= 0) * 2.0 - 1)
+        assert layer.weight.grad.equal(size * votes.sign())
+    """
+    scripts.write(DDP_SCRIPT, compares)
+    scripts.run("--set=compress.name=methods/signs/vote.py:Vote", ranks=3)

@@ -11,12 +11,14 @@ from __future__ import annotations
 import contextlib
 import copy
 import importlib.util
+import inspect
 import io
 import math
 import os
 import pickle
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import torch
@@ -51,7 +53,8 @@ def register(compressor: Any, name: str = "") -> str:
 
 
 def load(name: str) -> Any:
-    """Returns the class that FILE.py:Class names, and imports the file at the first call."""
+    """Returns the class that FILE.py:Class names, and imports the file at the first call. The file
+    can import its neighbours, and the packages that contain it."""
     if name in classes:
         return classes[name]
     file, _, attribute = name.rpartition(":")
@@ -61,7 +64,9 @@ def load(name: str) -> Any:
         spec = importlib.util.spec_from_file_location(stem + "_" * (stem in sys.modules), path)
         if spec is None or spec.loader is None:
             raise LockstepError(f"'{name}' names no class", "set compress.name=FILE.py:Class")
-        sys.path.append(os.path.dirname(path))
+        parents = list(Path(path).parents)
+        packages = (each.parent for each in parents if (each / "__init__.py").is_file())
+        sys.path += map(str, [parents[0], *packages])
         module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
         try:
             spec.loader.exec_module(module)
@@ -148,7 +153,10 @@ class OwnCompressor:
     def _compress(self, name: str, value: Tensor) -> list[Tensor]:
         """Returns the parts of a payload, and keeps what they decode to."""
         is_first = name not in self.instances
-        result = self._instance(name, value.device).compress(value.clone())
+        compress = self._instance(name, value.device).compress
+        wanted = inspect.signature(compress).parameters.get("name")
+        is_named = wanted is not None and wanted.kind != wanted.POSITIONAL_ONLY
+        result = compress(value.clone(), name=name) if is_named else compress(value.clone())
         if not (isinstance(result, tuple) and len(result) == 2):
             raise self._error(name, "compress() did not return a pair")
         payload, context = result
@@ -214,17 +222,31 @@ class OwnCompressor:
 
     def decode(self, messages: Sequence[Tensor], rank: int, means: Sequence[Tensor]) -> None:
         """Writes the mean of all ranks' messages, which has the same bits on all of them."""
-        is_finite = all(map(len, messages))
-        for mean in means:
-            mean.fill_(0 if is_finite else math.nan)
-        with self._calling(self.message.device):
-            for sender, message in enumerate(messages if is_finite else ()):
-                own = (each.decoded for each in self.encoded.values())
-                for mean, each in zip(
-                    means, own if sender == rank else self._tensors_in(message, sender)
-                ):
-                    mean.add_(each, alpha=1 / len(messages))
+        if not all(map(len, messages)):
+            for mean in means:
+                mean.fill_(math.nan)
+        else:
+            own = (each.decoded for each in self.encoded.values())
+            senders = [
+                own if sender == rank else self._tensors_in(message, sender)
+                for sender, message in enumerate(messages)
+            ]
+            with self._calling(self.message.device):
+                for name, mean in zip(self.encoded, means):
+                    self._aggregate(self.instances[name], map(next, senders), len(senders), mean)
         self.encoded = {}
+
+    @staticmethod
+    def _aggregate(instance: Any, tensors: Iterator[Tensor], ranks: int, result: Tensor) -> None:
+        """Combines the ranks' tensors as GRACE does: by aggregate() or else a sum, which is divided
+        by the ranks unless `average` is false."""
+        factor = 1 / ranks if getattr(instance, "average", True) else 1
+        if hasattr(instance, "aggregate"):
+            result.copy_(instance.aggregate([each.clone() for each in tensors])).mul_(factor)
+        else:
+            result.zero_()
+            for each in tensors:
+                result.add_(each, alpha=factor)
 
     def _state_of(self, name: str) -> bytes:
         try:
