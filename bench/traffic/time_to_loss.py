@@ -37,8 +37,8 @@ AUTO = "compress.name=auto"
 METHODS = {
     "torchrun": ["none"],
     "bf16 hook": ["bf16"],
-    "PowerSGD hook": ["powersgd:8", "powersgd:32"],
-    "post-local SGD": ["post_local_sgd:8", "post_local_sgd:2"],
+    "PowerSGD hook": ["powersgd:8", "powersgd:16", "powersgd:32"],
+    "post-local SGD": ["post_local_sgd:8", "post_local_sgd:4", "post_local_sgd:2"],
     "Lockstep, auto": [AUTO],
     "Lockstep, across_sites": ["preset=across_sites"],
 }
