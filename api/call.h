@@ -3,12 +3,14 @@
 
 #include <functional>
 #include <memory>
+#include <optional>
 
 #include "comm/transport.h"
 
 struct lockstep_context {
   std::unique_ptr<lockstep::comm::World> world;
-  int communicator = 0;  ///< Fortran handle of a duplicate of its ranks, from which groups are created
+  /// Fortran handle of a duplicate of its ranks, from which groups are created. A carried world has none.
+  std::optional<int> communicator;
 };
 
 namespace lockstep::api {

@@ -68,7 +68,8 @@ lockstep_context* context_of_group(const lockstep_context& parent, std::span<con
   if (members.size() != ranks.size() || !members.contains(parent.world->rank()) || *members.begin() < 0 ||
       *members.rbegin() >= parent.world->size())
     throw Error(Fault::config, "a group needs distinct ranks of its parent, including the caller");
-  MPI_Comm whole = MPI_Comm_f2c(parent.communicator), created = MPI_COMM_NULL;
+  if (!parent.communicator) throw Error(Fault::config, "lockstep_init_group() needs MPI");
+  MPI_Comm whole = MPI_Comm_f2c(*parent.communicator), created = MPI_COMM_NULL;
   MPI_Group all = MPI_GROUP_NULL, chosen = MPI_GROUP_NULL;
   MPI_Comm_group(whole, &all);
   MPI_Group_incl(all, static_cast<int>(ranks.size()), ranks.data(), &chosen);
@@ -116,6 +117,16 @@ extern "C" int lockstep_private_init_world(double deadline_s, const char* run_di
       context, [&] { return api::context_of_world(cli::job_mpi_options(deadline_s, run_directory)); });
 }
 
+/// For the Python package: `size` ranks on these nodes, whose messages `carry` moves.
+extern "C" int lockstep_private_init_carried(lockstep::comm::Carry carry, int rank, const int* nodes, int size,
+                                             lockstep_context** context) {
+  using namespace lockstep;
+  return api::create_context(context, [&] {
+    const comm::Topology topology(std::vector<int>(nodes, nodes + size));
+    return new lockstep_context{comm::make_carried_world(carry, rank, topology), std::nullopt};
+  });
+}
+
 int lockstep_init_group(const lockstep_context* parent, const int* ranks, int count,
                         lockstep_context** group) {
   return lockstep::api::create_context(group, [&] {
@@ -127,8 +138,10 @@ int lockstep_init_group(const lockstep_context* parent, const int* ranks, int co
 
 void lockstep_finalize(lockstep_context* context) {
   if (context == nullptr) return;
-  MPI_Comm copy = MPI_Comm_f2c(context->communicator);
-  MPI_Comm_free(&copy);
+  if (context->communicator) {
+    MPI_Comm copy = MPI_Comm_f2c(*context->communicator);
+    MPI_Comm_free(&copy);
+  }
   delete context;
 }
 

@@ -2,10 +2,12 @@
 //
 // Checks the options and becomes Python. python/lockstep/_run/ launches and supervises the script.
 #include <sched.h>
+#include <sys/prctl.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <array>
+#include <csignal>
 #include <cstdio>
 #include <cstdlib>
 #include <cxxopts.hpp>
@@ -39,8 +41,8 @@ namespace {
 cxxopts::Options script_run_usage() {
   cxxopts::Options options(
       "lockstep run",
-      "Runs a script that was written for torchrun, in one process, on -n ranks or under mpirun / srun.\n"
-      "See docs/guides/scripts.md.\n");
+      "Runs a script that was written for torchrun, in one process, on -n ranks, under mpirun / srun, or\n"
+      "on each host as torchrun does. See docs/guides/scripts.md and docs/guides/hosts.md.\n");
   options.custom_help("[OPTION...] SCRIPT.py | -m MODULE [ARGUMENT...]");
   add_ranks_option(options);
   add_restarts_option(options);
@@ -58,8 +60,10 @@ cxxopts::Options script_run_usage() {
       ("measure", launch::kMeasureHelp, cxxopts::value<std::string>()->default_value("on"))        //
       ("steps", "end the script after this many optimizer steps",
        cxxopts::value<std::int64_t>())  //
-      ("cpu-backend", "what serves the script's Gloo process groups: lockstep or gloo",
-       cxxopts::value<std::string>()->default_value("lockstep"));
+      ("cpu-backend",
+       "what serves the script's Gloo process groups: lockstep or gloo (default: lockstep under MPI, or if a "
+       "setting changes the communication)",
+       cxxopts::value<std::string>()->default_value(""));
   options.add_options()("stage", launch::kStageHelp, cxxopts::value<std::string>()->default_value(""))  //
       ("stage-python", launch::kStagePythonHelp);
   add_python_option(options, "");
@@ -76,18 +80,70 @@ cxxopts::Options script_run_usage() {
       ("nproc-per-node", "like -n, but on one node", cxxopts::value<std::string>(), "N")  //
       ("numa-binding", "bind each rank near its GPU: node, socket, exclusive, core-complex, auto or off",
        cxxopts::value<std::string>(), "MODE")  //
-      ("standalone", "accepted, like torchrun's other options for one node");
+      ("nnodes", "run on this many hosts without MPI; -n counts per host", cxxopts::value<std::string>(),
+       "N")                                                                                   //
+      ("node-rank", "this host's number, from 0", cxxopts::value<std::string>(), "I")         //
+      ("master-addr", "the address of host 0", cxxopts::value<std::string>(), "HOST")  //
+      ("standalone", "accepted, like --rdzv-endpoint and torchrun's other options");
   return options;
 }
 
 /// Kubeflow passes torchrun its options as variables. Ignoring them would train independent copies.
 std::vector<std::string> with_torchrun_variables(std::vector<std::string> arguments) {
   if (read_launch().launcher != Launcher::none) return arguments;
-  for (const auto& [name, option] :
-       {std::pair{"PET_NPROC_PER_NODE", "--nproc-per-node"}, {"PET_NNODES", "--nnodes"}})
-    if (const char* const value = environment_variable(name))
-      arguments.insert(arguments.begin(), {option, value});
+  const std::vector<std::string> options = launch::options_from_variables();
+  arguments.insert(arguments.begin(), options.begin(), options.end());
   return arguments;
+}
+
+/// python/lockstep/_run/hosts/agent.py sets it for its ranks.
+constexpr const char* kAgentVariable = "LOCKSTEP_AGENT";
+
+/// The role of this process in a job whose ranks meet through PyTorch's store instead of MPI.
+enum class StoreRole : std::uint8_t { none, agent, rank };
+
+StoreRole store_role(const cxxopts::ParseResult& words, const launch::RunArguments& given, bool starts_ranks) {
+  if (environment_variable(kAgentVariable) != nullptr) {
+    ::prctl(PR_SET_PDEATHSIG, SIGKILL);  // an orphan would keep the other hosts from restarting
+    return StoreRole::rank;
+  }
+  const TorchLauncher launcher = read_torch_launcher();
+  if (launcher == TorchLauncher::torchrun && (starts_ranks || given.has_several_nodes()))
+    throw Error(Fault::config, "torchrun has already started the ranks",
+                "pass -n, --nproc-per-node and --nnodes only to torchrun, or omit torchrun");
+  if (given.has_several_nodes()) return StoreRole::agent;
+  if (launcher == TorchLauncher::none || (launcher == TorchLauncher::platform && given.nnodes))
+    return StoreRole::none;
+  if (starts_ranks) {
+    std::fprintf(stderr,
+                 "lockstep: warning: WORLD_SIZE is set, but with -n this host trains alone; to train together, "
+                 "add --nnodes N --node-rank I --master-addr HOST\n");
+    return StoreRole::none;
+  }
+  return words["max-restarts"].as<int>() != 0 ? StoreRole::agent : StoreRole::rank;
+}
+
+void reject_what_needs_mpi(const cxxopts::ParseResult& words) {
+  const Config config = launch::with_script_settings(launch::default_loop_config(), overrides_of(words));
+  for (const auto& [is_used, name] : {std::pair{words["stage-python"].as<bool>(), "--stage-python"},
+                                      {!trainer::link_simulation(config).link.empty(), "debug.link"},
+                                      {config.part_name("transport") == "mpi", "transport.name=mpi"},
+                                      {config.part_name("allreduce") == "library", "allreduce.name=library"}})
+    if (is_used)
+      throw Error(Fault::config, std::string(name) + " needs MPI, but these ranks start as under torchrun",
+                  "omit it, or start the ranks with -n on one host, with mpirun or with srun");
+}
+
+/// The fields of Agent in python/lockstep/_run/hosts/agent.py.
+nlohmann::json agent_options(const Context& context, const cxxopts::ParseResult& words,
+                             const launch::RunArguments& given) {
+  if (words["max-restarts"].as<int>() < 0)
+    throw Error(Fault::config, "--max-restarts cannot be negative", "omit it for no restarts");
+  std::vector<std::string> torchrun, command = context.arguments();
+  command.insert(command.begin(), program_path());
+  if (given.has_several_nodes()) torchrun = given.of_agent;
+  if (words.count("ranks") > 0) torchrun.push_back("--nproc-per-node=" + words["ranks"].as<std::string>());
+  return {{"torchrun", torchrun}, {"command", command}, {"max_restarts", words["max-restarts"].as<int>()}};
 }
 
 std::optional<launch::RankRequest> script_ranks(const cxxopts::ParseResult& words,
@@ -128,7 +184,7 @@ void undo_default_binding() {
 /// each node does so once.
 void check_gpus() {
   reveal_step_gpus();
-  for (const char* name : {"OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID", "SLURM_LOCALID"}) {
+  for (const char* name : {"OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID", "LOCAL_RANK", "SLURM_LOCALID"}) {
     const char* const local_rank = environment_variable(name);
     if (local_rank == nullptr) continue;
     if (std::string_view(local_rank) != "0") return;
@@ -145,7 +201,7 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const launc
   if (words.count("steps") > 0 && steps < 1)
     throw Error(Fault::config, "--steps must be at least 1", "omit it to run the whole script");
   const auto backend = words["cpu-backend"].as<std::string>();
-  if (backend != "lockstep" && backend != "gloo")
+  if (words.count("cpu-backend") > 0 && backend != "lockstep" && backend != "gloo")
     throw Error(Fault::config, "unknown CPU backend '" + backend + "'", "use lockstep or gloo");
   const std::vector<std::string> on_restart =
       launch::restart_arguments(words["on-restart"].as<std::string>());
@@ -216,18 +272,29 @@ int run_script(Context& context) {
   // A job with frozen code, or a container image, may have the script even if it does not exist here.
   if (environment_variable(slurm::kCodeVariable) == nullptr && (!request || request->container.empty()))
     command.require_file();
-  std::vector<std::string> arguments{"run", script_run_options(*words, command).dump()};
+  nlohmann::json options = script_run_options(*words, command);
+  const StoreRole role = store_role(*words, given, request.has_value());
+  options["uses_store"] = role != StoreRole::none;
+  options["agent"] = role == StoreRole::agent ? agent_options(context, *words, given) : nlohmann::json();
+  std::vector<std::string> arguments{"run", options.dump()};
   if (given.numa_binding) {
     launch::check_binding_mode(*given.numa_binding);
     ::setenv(launch::kBindingVariable, given.numa_binding->c_str(), 1);
   }
-  if (const auto code = start_training(context, request, *words,
-                                       {.is_script = true, .checkpoints = path_word(*words, "checkpoints")}))
+  if (role != StoreRole::none) {
+    reject_what_needs_mpi(*words);
+    if (role == StoreRole::rank) ::setenv("TORCHELASTIC_RUN_ID", "none", 0);  // for read_launch()
+  } else if (const auto code =
+                 start_training(context, request, *words,
+                                {.is_script = true, .checkpoints = path_word(*words, "checkpoints")})) {
     return *code;
-  if (context.rank() == 0)
+  }
+  if (context.rank() == 0 && !given.has_several_nodes())
     for (const std::string& warning : given.warnings)
       std::fprintf(stderr, "lockstep: warning: %s\n", warning.c_str());
   arguments.insert(arguments.end(), command.words().begin(), command.words().end());
+  if (role == StoreRole::agent)
+    exec_python({.python = path_word(*words, "python"), .setting = "--python", .arguments = arguments});
   check_gpus();
   undo_default_binding();
   if (given.numa_binding && !is_wrapped_rank()) launch::bind_near_gpu(*given.numa_binding);

@@ -41,6 +41,7 @@ lockstep_library(
           mailbox.cpp
           message/message_codec.cpp
           transport/backends.cpp
+          transport/carried.cpp
           transport/library_choice.cpp
           transport/mpi_baselines.cpp
           transport/mpi_isolated.cpp

@@ -25,6 +25,19 @@ inline constexpr const char *kUcxModulesVariable = "UCX_MODULES", *kUcxModulesWi
 /// MPI_THREAD_MULTIPLE and finalises it.
 [[nodiscard]] std::unique_ptr<World> make_mpi_world(int communicator);
 
+struct CarriedMessage {
+  void* data;
+  std::int64_t bytes;
+  std::int32_t peer, is_send;
+};
+inline constexpr std::size_t kCarryErrorBytes = 1024;
+/// Starts the messages in order, none of which is empty or addresses this rank, and returns 0 once all are
+/// done. Messages match by peer, tag and order. After a failure or `deadline_s`, it writes the reason to
+/// `error` and returns 1. Several threads may call it at once.
+using Carry = int (*)(const CarriedMessage* messages, int count, int tag, double deadline_s, char* error);
+/// Ranks that the caller has connected, without MPI. It has no mailbox and detects no lost rank.
+[[nodiscard]] std::unique_ptr<World> make_carried_world(Carry carry, int rank, Topology topology);
+
 /// "Open MPI 4.1.4": the MPI library that the program runs with. Needs no job.
 [[nodiscard]] std::string mpi_library();
 

@@ -104,7 +104,26 @@ bool has_several_hosts(const Variables& variable) {
               : environment_number(variable, {"SLURM_STEP_NUM_NODES"}).value_or(1) > 1;
 }
 
+TorchLauncher read_torch_launcher(const Variables& variable) {
+  const auto is_set = [&](const char* name) { return !text(variable, name).empty(); };
+  if (!is_set("RANK") || !is_set("WORLD_SIZE") || !is_set("MASTER_ADDR") || is_set("LOCKSTEP_RUN_DIR"))
+    return TorchLauncher::none;
+  if (is_set("TORCHELASTIC_RUN_ID")) return TorchLauncher::torchrun;
+  const bool is_alone = text(variable, "WORLD_SIZE") == "1" || read_launch(variable).launcher != Launcher::none;
+  return is_alone ? TorchLauncher::none : TorchLauncher::platform;
+}
+
 void check_launch(const Launch& launch, int ranks_of_mpi) {
+  constexpr auto kOnlyScripts =
+      "this needs MPI: start it with -n, mpirun or srun. Only the scripts of `lockstep run` start without";
+  if (ranks_of_mpi == 1 && read_torch_launcher() == TorchLauncher::platform)
+    log::warn("WORLD_SIZE is set, but each process runs alone, because {}", kOnlyScripts);
+  if (launch.ranks > ranks_of_mpi && std::string_view(launch.variable) == "TORCHELASTIC_RUN_ID") {
+    throw Error(Fault::communication,
+                "torchrun started " + std::to_string(launch.ranks) +
+                    " processes (TORCHELASTIC_RUN_ID is set): each would run as an independent copy",
+                kOnlyScripts);
+  }
   if (ranks_of_mpi == 1 && launch.allocated_tasks > 1) {
     log::warn(
         "running on one rank in a Slurm allocation of {} tasks; use srun or mpirun to run on all of them",

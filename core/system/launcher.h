@@ -31,6 +31,10 @@ struct Launch {
 [[nodiscard]] Launch read_launch(const Variables& variable = environment_variable);
 /// Whether the launcher says that some ranks run on another host.
 [[nodiscard]] bool has_several_hosts(const Variables& variable = environment_variable);
+/// Who has given this process PyTorch's RANK, WORLD_SIZE and MASTER_ADDR. `none` also holds below a script of
+/// `lockstep run`, which sets them itself, and if they come with a launcher of MPI or name only one rank.
+enum class TorchLauncher : std::uint8_t { none, torchrun, platform };
+[[nodiscard]] TorchLauncher read_torch_launcher(const Variables& variable = environment_variable);
 /// Throws Fault::communication when more processes were started than MPI sees ranks. The launcher then does
 /// not fit the MPI library, and every process would train an independent copy. Warns when a plain command
 /// leaves tasks of its allocation idle.

@@ -182,7 +182,8 @@ BindingSite own_site() {
   };
   BindingSite site{.pool = affinity_of(0)};
   for (const auto& [rank, ranks] : {std::pair{"OMPI_COMM_WORLD_LOCAL_RANK", "OMPI_COMM_WORLD_LOCAL_SIZE"},
-                                    {"MPI_LOCALRANKID", "MPI_LOCALNRANKS"}}) {
+                                    {"MPI_LOCALRANKID", "MPI_LOCALNRANKS"},
+                                    {"LOCAL_RANK", "LOCAL_WORLD_SIZE"}}) {
     if (text(ranks).empty()) continue;
     site.local_rank = integer_in(text(rank));
     site.local_ranks = integer_in(text(ranks));

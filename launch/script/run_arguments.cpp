@@ -1,11 +1,13 @@
 #include "launch/script/run_arguments.h"
 
 #include <algorithm>
+#include <cctype>
 #include <cstdint>
 #include <string_view>
 
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "core/system/launcher.h"
 
 namespace lockstep::launch {
 
@@ -25,9 +27,10 @@ enum class Treatment : std::uint8_t {
   binding,
   module,
   own,       ///< Lockstep has the same option
-  unneeded,  ///< Lockstep does the same without it
-  one_node,  ///< rejected, unless it has its default value
-  ignored,   ///< with a warning, unless it has its default value
+  nodes,
+  place,     ///< says where the nodes meet; one node needs none
+  unneeded,  ///< on one node, Lockstep does the same without it
+  ignored,   ///< on one node, with a warning unless it has its default value
   rejected,
 };
 
@@ -39,11 +42,10 @@ struct TorchrunOption {
   std::string_view usual = {};  ///< torchrun's default
 };
 
-constexpr std::string_view kNodesAdvice =
-    "in a Slurm allocation, pass the ranks of all nodes with -n, without srun. To submit a job, use "
-    "`lockstep "
-    "slurm --nodes N -- train.py`. Elsewhere, use `mpirun -H HOSTS lockstep run train.py` on one of the "
-    "hosts";
+constexpr const char* kNodesAdvice =
+    "run the command on each host, with --nnodes N --node-rank I --master-addr FIRST_HOST. In a Slurm "
+    "allocation, pass the ranks of all nodes with -n instead; `lockstep slurm --nodes N -- train.py` submits "
+    "a job";
 constexpr std::string_view kLogsAdvice =
     "the output of all ranks goes to the terminal, and to rank-N.log in --run-dir";
 
@@ -54,19 +56,19 @@ constexpr TorchrunOption kTorchrunOptions[] = {
     {"--standalone", Treatment::unneeded, false},
     {"--run-path", Treatment::unneeded, false},
     {"--rdzv-backend", Treatment::unneeded},
-    {"--rdzv-endpoint", Treatment::unneeded},
+    {"--rdzv-endpoint", Treatment::place},
     {"--rdzv-id", Treatment::unneeded},
     {"--rdzv-conf", Treatment::unneeded},
-    {"--master-addr", Treatment::unneeded},
-    {"--master-port", Treatment::unneeded},
+    {"--master-addr", Treatment::place},
+    {"--master-port", Treatment::place},
     {"--local-addr", Treatment::unneeded},
     {"--monitor-interval", Treatment::unneeded},
     {"--start-method", Treatment::unneeded},
     {"--signals-to-handle", Treatment::unneeded},
     {"--shutdown-timeout", Treatment::unneeded},
     {"--exit-barrier-timeout", Treatment::unneeded},
-    {"--nnodes", Treatment::one_node, true, kNodesAdvice, "1"},
-    {"--node-rank", Treatment::one_node, true, kNodesAdvice, "0"},
+    {"--nnodes", Treatment::nodes},
+    {"--node-rank", Treatment::place},
     {"--max-restarts", Treatment::own},
     {"--role", Treatment::ignored, true, "ROLE_NAME is 'default'", "default"},
     {"--numa-binding", Treatment::binding},
@@ -101,18 +103,18 @@ const TorchrunOption* find_torchrun_option(std::string name) {
 
 void apply_torchrun_option(const TorchrunOption& option, const std::string& value, RunArguments& result) {
   const std::string name(option.name), advice(option.advice);
-  const bool is_usual = value == option.usual || (name == "--nnodes" && value == "1:1");
+  const bool is_usual = value == option.usual;
+  if (option.treatment == Treatment::nodes) result.nnodes = value;
+  if (option.treatment == Treatment::place) result.has_meeting_place = true;
+  if (name == "--node-rank") result.node_rank = value;
+  if (option.has_value && option.treatment != Treatment::own && option.treatment != Treatment::binding)
+    result.of_agent.push_back(name + "=" + value);
   if (option.treatment == Treatment::ranks) result.nproc_per_node = value;
   if (option.treatment == Treatment::binding) result.numa_binding = value;
   if (option.treatment == Treatment::own) result.options.push_back(name + "=" + value);
   if (option.treatment == Treatment::module) result.command = {"-m"};
   if (option.treatment == Treatment::ignored && !is_usual)
     result.warnings.push_back("torchrun's " + name + " has no effect: " + advice);
-  if (option.treatment == Treatment::one_node && !is_usual)
-    throw Error(
-        Fault::config,
-        "torchrun's " + name + "=" + excerpt(value) + " is not supported: one command starts all nodes",
-        advice);
   if (option.treatment == Treatment::rejected)
     throw Error(Fault::config, "torchrun's " + name + " is not supported", advice);
 }
@@ -140,7 +142,23 @@ RunArguments split_run_arguments(const std::vector<std::string>& arguments) {
     }
   }
   result.command.insert(result.command.end(), next, arguments.end());
+  if (result.has_several_nodes() && !result.has_meeting_place)
+    throw Error(Fault::config, "--nnodes=" + excerpt(*result.nnodes) + " needs the address of the first host",
+                kNodesAdvice);
+  if (!result.has_several_nodes() && result.node_rank != "0")
+    throw Error(Fault::config, "--node-rank=" + excerpt(result.node_rank) + " needs --nnodes", kNodesAdvice);
   return result;
+}
+
+std::vector<std::string> options_from_variables() {
+  std::vector<std::string> options;
+  for (const TorchrunOption& option : kTorchrunOptions) {
+    std::string name = "PET_" + std::string(option.name.substr(2));
+    for (char& each : name) each = each == '-' ? '_' : static_cast<char>(std::toupper(each));
+    const char* const value = environment_variable(name.c_str());
+    if (value != nullptr && option.has_value) options.push_back(std::string(option.name) + "=" + value);
+  }
+  return options;
 }
 
 }  // namespace lockstep::launch

@@ -13,11 +13,20 @@ struct RunArguments {
   std::vector<std::string> command = {};           ///< SCRIPT ARGS, or -m MODULE ARGS
   std::optional<std::string> nproc_per_node = {};  ///< as given
   std::optional<std::string> numa_binding = {};    ///< as given
-  std::vector<std::string> warnings = {};          ///< about options that have no effect
+  std::vector<std::string> warnings = {};          ///< about options that have no effect on one node
+  std::optional<std::string> nnodes = {};          ///< as given
+  std::string node_rank = "0";
+  bool has_meeting_place = false;
+  std::vector<std::string> of_agent = {};  ///< the options for torchrun's agent, on several nodes
+
+  [[nodiscard]] bool has_several_nodes() const { return nnodes && *nnodes != "1" && *nnodes != "1:1"; }
 };
 
-/// Throws Fault::config, with what to use instead, for options of torchrun that ask for several nodes or that
-/// would change what the script computes.
+/// The options that torchrun would take from PET_ variables, as Kubeflow sets them.
+[[nodiscard]] std::vector<std::string> options_from_variables();
+
+/// Throws Fault::config, with what to use instead, for options of torchrun that would change what the script
+/// computes, and for several nodes that cannot meet.
 [[nodiscard]] RunArguments split_run_arguments(const std::vector<std::string>& arguments);
 
 }  // namespace lockstep::launch

@@ -54,20 +54,21 @@ def record_failure(directory: str, failure: "dict[str, object]") -> None:
     if (outcome["status"], outcome["launch"]) == ("running", "starting"):
         overwrite(path, json.dumps({**outcome, **failure}, indent=2) + "\n")
         lines = os.path.join(directory, names["OUTCOME_LINES_FILE"])
-        overwrite(lines, "status=failed\nexit_code=2\n")
+        overwrite(lines, "status=failed\nexit_code=%s\n" % failure["exit_code"])
 
 
-def reject(problem: str, hint: str) -> None:
-    """Prints a config error, records it for the launcher and the run, and exits with code 2."""
+def reject(problem: str, hint: str, status: int = 2) -> None:
+    """Prints an error of the start, records it for the launcher and the run, and exits."""
+    kind = "communication error" if status == 4 else "config error"
     if not is_rank_zero():
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         time.sleep(4)  # if rank 0 has the same problem, the launcher ends this rank first
     where = " [on %s]" % os.uname().nodename if has_several_hosts() or not is_rank_zero() else ""
-    sys.stderr.write("\nlockstep: config error%s: %s\n  hint: %s\n" % (where, problem, hint))
+    sys.stderr.write("\nlockstep: %s%s: %s\n  hint: %s\n" % (kind, where, problem, hint))
     failure = {
         "status": "failed",
-        "exit_code": 2,
-        "reason": "config error%s: %s" % (where, problem),
+        "exit_code": status,
+        "reason": "%s%s: %s" % (kind, where, problem),
         "error": problem,
         "hint": hint,
     }
@@ -78,7 +79,7 @@ def reject(problem: str, hint: str) -> None:
             json.dump(failure, file)
     with contextlib.suppress(KeyError, OSError, ValueError):
         record_failure(os.environ["LOCKSTEP_STARTING_RUN"], failure)
-    sys.exit(2)
+    sys.exit(status)
 
 
 def try_other_interpreters(interpreters: str) -> None:
@@ -227,6 +228,10 @@ def main() -> None:
             from lockstep._run.check.confinement import confine
 
             confine(check_directory)
+        if runs_script and options.agent:
+            from lockstep._run.hosts.agent import Agent
+
+            Agent(options).run()
         if runs_script:
             early.end_import()
             from lockstep._run.launcher import Launcher
@@ -244,7 +249,7 @@ def main() -> None:
 
         sys.exit(run_command(sys.argv[1:]))
     except LockstepError as error:
-        reject(error.message, error.hint)
+        reject(error.message, error.hint, 4 if runs_script and error.status == 4 else 2)
 
 
 if __name__ == "__main__":

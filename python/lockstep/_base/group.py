@@ -54,6 +54,8 @@ class Group:
         self.process = process
         self.context = c_void_p()
         self.comm = c_void_p()
+        self.carrier: Any = None  # moves the messages if MPI does not; see _run/hosts/carrier.py
+        self.loads: Callable[[Any], Any] = pickle.loads  # for the objects of other ranks
         self.exchanges: list[Any] = []
         self.requests = Requests(self)
         # These subgroups close with this group. An entry is None if this rank is not a member.
@@ -67,7 +69,9 @@ class Group:
         self.closed = False
 
     @classmethod
-    def connect(cls: type[G], context: c_void_p, settings: Mapping[str, object]) -> G:
+    def connect(
+        cls: type[G], context: c_void_p, settings: Mapping[str, object], carrier: Any = None
+    ) -> G:
         """Collective. Returns a new group, which takes ownership of `context`."""
         group = cls(
             Place(*(getattr(library(), "lockstep_" + name)(context) for name in Place._fields)),
@@ -81,18 +85,19 @@ class Group:
             library().lockstep_finalize(context)
             raise
         group.context = context
+        group.carrier = carrier
         return group
 
     def subgroup(self, ranks: Sequence[int], settings: Mapping[str, object]) -> Group:
         """Collective over `ranks` only. Returns their group. It may have all ranks, for another
         thread."""
-        context = c_void_p()
-        check(
-            library().lockstep_init_group(
-                self.context, (c_int * len(ranks))(*ranks), len(ranks), byref(context)
-            )
-        )
-        group = Group.connect(context, settings)
+        carrier = self.carrier and self.carrier.subgroup(ranks)
+        context = carrier.context if carrier else c_void_p()
+        if not carrier:
+            members = (c_int * len(ranks))(*ranks), len(ranks)
+            check(library().lockstep_init_group(self.context, *members, byref(context)))
+        group = Group.connect(context, settings, carrier)
+        group.loads = self.loads
         group.parent_ranks = list(ranks)
         return group
 
@@ -115,6 +120,7 @@ class Group:
             group.close()
         library().lockstep_finalize(self.context)
         self.context = c_void_p()
+        self.carrier = None
 
     @property
     def active(self) -> bool:
@@ -207,7 +213,7 @@ class Group:
         data = (c_char * max(self.gather_integers(len(pickled), "broadcast_object")))()
         data.raw = pickled
         self.broadcast_into(data, root, "broadcast_object")
-        return obj if is_root else cast(T, pickle.loads(memoryview(data)))
+        return obj if is_root else cast(T, self.loads(memoryview(data)))
 
     def allgather_object(self, obj: T) -> list[T]:
         pickled = pickle.dumps(obj)
@@ -216,7 +222,7 @@ class Group:
         mine = block()
         mine.raw = pickled
         self.call("allgather", _bytes_of(mine), everyone, b"allgather_object")
-        return [pickle.loads(each) for each in everyone]
+        return [self.loads(each) for each in everyone]
 
     def visible_place(self) -> Place:
         """Returns the place that rank() and size() report."""

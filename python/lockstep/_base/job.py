@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 import os
 import sys
-from typing import Any
+from typing import Any, NoReturn
 
 from .group import Group, Place
-from .library import LockstepError
+from .library import LockstepError, library
 
 PARENT = "LOCKSTEP_PARENT_RANK"  # gives spawned workers the Place of their rank
 
@@ -45,6 +45,7 @@ class Job(Group):
 
 _current: Job | None = None
 default_settings: dict[str, str] = {}  # the defaults of init(), from `lockstep run --set`
+hosts: Any = None  # connects the ranks in place of MPI; see _run/hosts/connection.py
 audit_findings: Any = None  # where the audits of own loops report, under `lockstep run`
 
 
@@ -89,6 +90,14 @@ def shutdown() -> None:
         _current.close()
         _current = None
         os.environ.pop(PARENT, None)
+
+
+def abort(exit_code: int) -> NoReturn:
+    """Ends all ranks at once."""
+    if hosts is not None:
+        hosts.lifeline.announce(exit_code)
+    library().lockstep_comm_abort(exit_code)
+    raise AssertionError("lockstep_comm_abort() has returned")
 
 
 def is_initialized() -> bool:

@@ -8,6 +8,7 @@ other features.
 from __future__ import annotations
 
 import contextlib
+import io
 import operator
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -438,6 +439,29 @@ def gloo_creator() -> Callable[[Any, Any], Any] | None:
         return None
     registry._ensure_backend_registered("gloo")
     return registry._plugins["GLOO"].creator_fn  # type: ignore[no-any-return]
+
+
+def gloo_device(interface: str, address: str) -> Any:
+    """Returns a device of Gloo that listens on the interface, or else on the address."""
+    gloo: Any = dist.ProcessGroupGloo
+    return gloo.create_device(**({"interface": interface} if interface else {"hostname": address}))
+
+
+def gloo_group(store: Any, rank: int, size: int, device: Any, timeout: timedelta) -> Any:
+    """Collective. Returns a Gloo backend on this device, of which torch.distributed knows nothing."""
+    gloo: Any = dist.ProcessGroupGloo
+    options = gloo._Options()
+    options._devices, options._threads, options._timeout = [device], 1, timeout
+    return gloo(store, rank, size, options)
+
+
+def tensor_rebuilder(module: str, name: str) -> Callable[..., Any] | None:
+    """Returns a safe function for this name in the pickle of a tensor, or None."""
+    if (module, name) == ("torch.storage", "_load_from_bytes"):
+        return lambda data: torch.load(io.BytesIO(data), weights_only=True)
+    if (module, name) == ("torch._utils", "_rebuild_tensor_v2"):
+        return torch._utils._rebuild_tensor_v2
+    return None
 
 
 def ddp_comm_hooks(model: nn.Module) -> list[Any]:

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from ctypes import byref, c_double, c_void_p
 from typing import Any, NoReturn
 
+from .._base import job
 from .._base.job import Job, begin, current, default_settings, shutdown
 from .._base.library import LockstepError, call_private, check, library
 from .._base.process_sets import ProcessSet, add_process_set
@@ -70,13 +71,20 @@ def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
     chosen = merged(default_settings, settings or {})
     expanded: dict[str, object] = dict(resolve(chosen, ranks=1).settings)
     context = c_void_p()
-    if comm is not None:
+    carrier = None
+    if job.hosts is not None:
+        if comm is not None:
+            hint = "omit `comm`, or start the ranks with -n on one host, with mpirun or with srun"
+            raise LockstepError("init(comm) needs MPI, but these ranks run without it", hint)
+        carrier = job.hosts.carrier.subgroup(range(job.hosts.arrival.size))
+        context = carrier.context
+    elif comm is not None:
         check(library().lockstep_init_fortran(comm.py2f(), byref(context)))
     elif (deadline_s := _given_deadline_s(chosen)) > 0:
         call_private("init_world", c_double(deadline_s), b"", byref(context))
     else:  # a script may do any amount of work before init(), so the default timeout does not apply
         check(library().lockstep_init_world(byref(context)))
-    started = Job.connect(context, for_library(expanded))
+    started = Job.connect(context, for_library(expanded), carrier)
     started.settings = for_library(expanded)
     started.all_settings = expanded
     begin(started)
@@ -118,7 +126,7 @@ def _install_exit_handlers(owner: Job) -> None:
             sys.stderr.write(f"lockstep: rank {owner.place.rank} is aborting the job: {reason}\n")
             sys.stderr.flush()
         finally:
-            library().lockstep_comm_abort(status)
+            job.abort(status)
 
     def on_exception(kind: type[BaseException], error: BaseException, frames: Any) -> None:
         previous(kind, error, frames)

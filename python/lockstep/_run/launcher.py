@@ -332,6 +332,8 @@ class Launcher:
             self.directory.report_common(divergence, "diverged error")
         elif self.groups.world.place.rank == 0:
             self.directory.record(status=status, exit_code=code, reason=reason)
+        if reason == MEMORY_STOP and job.hosts is not None:
+            job.hosts.tell_agent(needs_memory=int(os.environ.get("LOCKSTEP_RELAUNCH", 0)))
         self.groups.close(code)
         return code
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
+from typing import Any
 
 from .._base.compression_plan import CompressionPlan
 
@@ -27,7 +28,7 @@ class Options:
     sets_memory_stop: bool  # the user has set run.memory_stop
     steps: int  # 0: no limit
     on_nonfinite: str
-    cpu_backend: str
+    cpu_backend: str  # empty: the default
     checkpoints: str  # a directory or a pattern; empty: the run directory
     on_restart: list[str]  # arguments to add if there is a checkpoint
     start_from: str  # a checkpoint, "scratch", or empty
@@ -42,6 +43,8 @@ class Options:
     preset_note: str  # the note on a preset that can cost accuracy; may be empty
     trial_seed: int  # the seed of a launch of a study that trains; otherwise negative
     redirect_library: str  # its path, for such a launch
+    uses_store: bool  # the ranks meet through PyTorch's store instead of MPI; see hosts/
+    agent: dict[str, Any] | None  # set if this process starts such ranks
     command: list[str]  # SCRIPT ARGS, or -m MODULE ARGS
 
     @staticmethod

@@ -20,6 +20,7 @@ from typing import Any, NoReturn
 
 import torch
 
+from .._base import job
 from .._base.kept.access import OWNER, own_user_ids, require_own_file
 from .._base.kept.code import write_json
 from .._base.library import (
@@ -40,6 +41,7 @@ from .disks import Disks
 from .distributed.groups import Groups
 from .exits import flush_streams
 from .frozen.differences import differences
+from .hosts.lifeline import Outcome, describe
 from .observers import Observers
 from .options import Options
 from .script import OWN_EXIT
@@ -164,6 +166,9 @@ class RunDirectory:
         # These references keep the streams open if the script replaces sys.stdout by a wrapper.
         self.streams = _copy_streams(self.log, groups.world.place.size)
         faulthandler.enable(2)
+        if job.hosts is not None:
+            job.hosts.lifeline.report = self._follow
+            job.hosts.tell_agent(run=self.path)
         if self.disks.are_separate:
             self.note(f"the run directory is not shared: the results are on {groups.hosts[0]}")
         for warning in differences(options.command, self.disks):
@@ -263,6 +268,8 @@ class RunDirectory:
 
     def record(self, **fields: object) -> None:
         """Writes outcome.json, unless this launch already has a result."""
+        if job.hosts is not None:
+            job.hosts.lifeline.outcome = fields
         text = json.dumps({**fields, "launch": self.launch, "step": self.step}, ensure_ascii=False)
         library().lockstep_private_end_run(os.fsencode(self.path), text.encode(errors="replace"))
 
@@ -301,6 +308,15 @@ class RunDirectory:
         self.observers.after_final_report()
         _write_error_file(error, prefix + error.message)
 
+    def _follow(self, outcome: Outcome) -> None:
+        """Reports on this host why another rank has ended a job without MPI."""
+        flush_streams()
+        self.observers.before_abort()
+        if self.rank == 0:
+            self.record(**outcome)
+        if self._is_first():
+            self.print(describe(outcome))
+
     def _suspected_host(self) -> str:
         return self.groups.lost_host() if self.blamed_host is None else self.blamed_host
 
@@ -323,8 +339,14 @@ class RunDirectory:
         self.aborting.acquire()
         flush_streams()
         self.observers.before_abort()
+        return self._is_first()
+
+    def _is_first(self) -> bool:
+        """Returns True on one rank of the job. Without MPI, each host has a terminal and such a
+        rank."""
+        node = f"-{job.hosts.arrival.nodes[self.rank]}" if job.hosts else ""
         try:
-            Path(self.path, f".reporter-{self.launch}").touch(exist_ok=False)
+            Path(self.path, f".reporter-{self.launch}{node}").touch(exist_ok=False)
         except OSError as error:
             return not isinstance(error, FileExistsError)
         return True

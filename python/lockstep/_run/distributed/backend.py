@@ -327,7 +327,9 @@ def _delegate(method: str) -> None:
 
 def install(options: Options, groups: Groups, nodes: list[str]) -> str:
     """Registers the backend if it is wanted and possible. Returns the name of what serves CPUs."""
-    if options.cpu_backend == "gloo":
+    # Without MPI, the backend would only send the same bytes through Gloo, in another order.
+    is_plain = options.uses_store and not without("run", options.settings)
+    if options.cpu_backend == "gloo" or (is_plain and not options.cpu_backend):
         return "Gloo"
     if (create_gloo := torch_private.gloo_creator()) is None:
         return f"Gloo, because PyTorch {torch.__version__} does not accept backends in Python"

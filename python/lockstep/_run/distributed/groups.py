@@ -14,14 +14,13 @@ import time
 from array import array
 from collections.abc import Callable, Mapping, Sequence
 from ctypes import c_char_p
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 import torch.distributed as dist
 
-from ..._base import torch_private
+from ..._base import job, torch_private
 from ..._base.group import NO_DEADLINE as NO_DEADLINE
 from ..._base.group import Group
-from ..._base.job import current
 from ..._base.library import LockstepError, library
 from ..._base.patching import replaced
 from .. import patches
@@ -85,7 +84,9 @@ class Groups:
         """Collective. Takes ownership of `world`, which is for the main thread."""
         self.world = world
         self.everyone = range(self.world.place.size)
-        self.hosts = self.world.allgather_object(socket.gethostname())
+        self.hosts: list[str] = (
+            job.hosts.arrival.hosts if job.hosts else world.allgather_object(socket.gethostname())
+        )
         self.connected: list[Group] = []
         # This connection belongs to the thread that exchanges stop requests.
         self.control = self.connect(self.everyone, NO_DEADLINE)
@@ -137,8 +138,8 @@ class Groups:
         found = {
             name: Count(ranks, group.calls) for name, (ranks, group) in list(self.counted.items())
         }
-        if (job := current()) is not None and job.place.size == len(self.everyone):
-            found["lockstep.init()"] = Count(self.everyone, job.calls)
+        if (own := job.current()) is not None and own.place.size == len(self.everyone):
+            found["lockstep.init()"] = Count(self.everyone, own.calls)
         for group, name in torch_private.group_names().items():
             # The group may be destroyed meanwhile, and other backends need not count.
             with contextlib.suppress(KeyError, RuntimeError):
@@ -209,8 +210,7 @@ class Groups:
         for group in self.connected:
             group.close()
         self.world.close()
+        if job.hosts is not None:
+            job.hosts.lifeline.close()
 
-    @staticmethod
-    def abort(exit_code: int) -> NoReturn:
-        library().lockstep_comm_abort(exit_code)
-        raise AssertionError("lockstep_comm_abort() has returned")
+    abort = staticmethod(job.abort)

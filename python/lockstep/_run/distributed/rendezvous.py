@@ -6,22 +6,23 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import functools
-import json
 import os
 import socket
 import struct
 import threading
 from collections.abc import Callable, Iterator
-from datetime import timedelta
 from typing import Any
 
 import torch
 from torch.distributed import PrefixStore, Store as Store, TCPStore  # type: ignore[attr-defined]
 
+from ..._base import job
 from ..._base.group import Group
 from ..._base.library import COMMUNICATION, LockstepError
 from ..._base.torch_private import STORE_FACTORY
 from .. import patches
+from ..hosts.arrival import AGENT_STORE, CLIENT_OPTIONS, STORE_TIMEOUT, Arrival, reach
+from ..hosts.arrival import peek as peek
 from ..observers import Observer
 from ..options import Options
 from ..run_directory import RunDirectory
@@ -30,13 +31,8 @@ from .accelerators import has_usable_accelerator
 from .groups import Groups
 
 SIOCGIFADDR = 0x8915
-PROBE_S = 5
-STORE_TIMEOUT = timedelta(seconds=30)
-AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
 TRACE_SIZE = "TORCH_FR_BUFFER_SIZE"
 OLD_TRACE_SIZE = "TORCH_NCCL_TRACE_BUFFER_SIZE"
-# Builds without libuv need this option. From 2.16 on, it is ignored with a warning.
-CLIENT_OPTIONS: dict[str, Any] = {"use_libuv": False} if torch.__version__ < "2.16.0.dev0" else {}
 # In these releases, libuv's server logs an error if it gets an existing socket.
 LIBUV_REFUSES_SOCKETS = ("2.4.", "2.5.", "2.6.", "2.7.")
 
@@ -44,7 +40,8 @@ LIBUV_REFUSES_SOCKETS = ("2.4.", "2.5.", "2.6.", "2.7.")
 class Rendezvous(Observer):
     """The store's server on rank 0, and a client for each supervising thread."""
 
-    def __init__(self, address: str, port: int, server: object) -> None:
+    def __init__(self, address: str, port: int, server: object, prefix: str = "lockstep") -> None:
+        self.prefix = prefix
         self.address = address
         self.port = port
         self.server = server
@@ -64,7 +61,7 @@ class Rendezvous(Observer):
             self.clients.store = None
             with contextlib.suppress(RuntimeError, OSError):
                 client = TCPStore(self.address, self.port, timeout=STORE_TIMEOUT, **CLIENT_OPTIONS)
-                self.clients.store = PrefixStore("lockstep", client)
+                self.clients.store = PrefixStore(self.prefix, client)
         try:
             yield self.clients.store
         except RuntimeError:
@@ -85,16 +82,6 @@ class Rendezvous(Observer):
         return self.closed
 
 
-def peek(store: Store, key: str) -> Any:
-    """Returns the JSON value of a key, or None if it is not set yet.
-
-    Older releases of PyTorch have no Store.check(), and their compare_set() corrupts Python's heap,
-    because it allocates its result without the GIL.
-    """
-    store.append(key, "")  # type: ignore[attr-defined]
-    return json.loads(store.get(key) or "null")
-
-
 def _interfaces() -> dict[str, str]:
     """Returns the names of this node's interfaces by IPv4 address, without the loopback."""
     found = {}
@@ -113,15 +100,6 @@ def _listen(everywhere: bool) -> socket.socket:
             ("", 0), family=socket.AF_INET6, backlog=65535, dualstack_ipv6=True
         )
     return socket.create_server(("" if everywhere else "127.0.0.1", 0), backlog=65535)
-
-
-def _reach(address: str, port: int) -> tuple[str, str] | None:
-    """Connects to a port, and returns the local and the remote address, or None on failure."""
-    try:
-        with socket.create_connection((address, port), PROBE_S) as connection:
-            return connection.getsockname()[0], connection.getpeername()[0]
-    except OSError:
-        return None
 
 
 @contextlib.contextmanager
@@ -159,7 +137,7 @@ def _choose_address(world: Group, hosts: list[str]) -> str:
         ]
         port, candidates = world.allgather_object((port, names if rank == 0 else []))[0]
         for address in candidates:
-            everyone = world.allgather_object(_reach(address, port) if rank == prober else None)
+            everyone = world.allgather_object(reach(address, port) if rank == prober else None)
             ends = {host: each for host, each in zip(hosts, everyone) if each}
             if len(ends) == len(set(hosts)):
                 remote = next(each[1] for host, each in ends.items() if host != hosts[0])
@@ -217,6 +195,20 @@ def _serve(world: Group, hosts: list[str]) -> Rendezvous:
     return Rendezvous(address, world.gather_integers(port, "the port of the store")[0], server)
 
 
+def _adopt(arrival: Arrival) -> Rendezvous:
+    """Returns the store in which the ranks have met."""
+
+    def without_old_keys(create: Callable[..., Store], *arguments: Any, **keywords: Any) -> Store:
+        return PrefixStore(arrival.launch, create(*arguments, **keywords))
+
+    if arrival.is_store_reused:  # Gloo would connect to the ranks of the earlier launch
+        patches.wrap(f"torch.distributed.rendezvous.{STORE_FACTORY}", without_old_keys)
+    if len(set(arrival.nodes)) > 1:
+        _choose_gloo_interface(arrival.own_address())
+    prefix = f"lockstep/{arrival.launch}/supervision"
+    return Rendezvous(arrival.address, arrival.port, arrival.server, prefix)
+
+
 def _allow_own_port(port: int) -> None:
     """Lets a script that chooses a port other than the job's serve a store of its own."""
 
@@ -265,7 +257,7 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendez
     The variables are those of torch/distributed/elastic/agent/server/local_elastic_agent.py.
     """
     place = groups.world.place
-    store = _serve(groups.world, groups.hosts)
+    store = _adopt(job.hosts.arrival) if job.hosts else _serve(groups.world, groups.hosts)
     nodes = list(dict.fromkeys(groups.hosts))
     restarts = sum(
         int(os.environ.get(name) or 0) for name in ("SLURM_RESTART_COUNT", "LOCKSTEP_RELAUNCH")
@@ -289,6 +281,12 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendez
         AGENT_STORE: True,
         "LOCKSTEP_RUN_DIR": directory.path,
     }
+    if job.hosts:  # torchrun or the platform has set some of them
+        if os.environ.get("LOCKSTEP_MAX_RESTARTS", "0") != "0":
+            os.environ.pop("TORCHELASTIC_RESTART_COUNT", None)
+            os.environ.pop("TORCHELASTIC_MAX_RESTARTS", None)
+        variables = {name: os.environ.get(name, value) for name, value in variables.items()}
+        variables[AGENT_STORE] = True
     os.environ.update({name: str(value) for name, value in variables.items()})
     _prepare_devices(options)
     gpu_setup.install(groups, directory)

@@ -71,11 +71,18 @@ class Early:
         with contextlib.suppress(ImportError):
             # Python must load its own OpenSSL first, which may be newer than that of liblockstep.
             importlib.import_module("ssl")
-        context, directory = c_void_p(), os.fsencode(self.options.run_directory)
-        call_private("init_world", c_double(self.options.deadline_s), directory, byref(context))
+        if self.options.uses_store:
+            from ..hosts.connection import Hosts
+
+            carrier = Hosts(self.options).carrier
+            self.world = Group.connect(carrier.context, NO_DEADLINE, carrier)
+            self.world.loads = carrier.loads
+        else:
+            context, directory = c_void_p(), os.fsencode(self.options.run_directory)
+            call_private("init_world", c_double(self.options.deadline_s), directory, byref(context))
+            self.world = Group.connect(context, NO_DEADLINE)
         if self.options.hides_cuda:
             os.environ.pop("UCX_MODULES", None)
-        self.world = Group.connect(context, NO_DEADLINE)
         self.connecting_s = time.time() - began
         if self.python is not None:
             self.python.start(self.world)

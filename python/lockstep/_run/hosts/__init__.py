@@ -1,0 +1,1 @@
+"""Connects the ranks of a script through PyTorch's agent, store and Gloo, without MPI."""

@@ -1,0 +1,206 @@
+"""Waits in PyTorch's store until all ranks have arrived, and compares what they were started with.
+
+Each rank leaves a *card* that describes it. torchrun keeps its store when it restarts the ranks, so
+the keys of a launch begin with a random ID, which rank 0 announces. A rank may first read that of
+an earlier launch, whose list of cards then lacks its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+import socket
+import sys
+import time
+import uuid
+from datetime import timedelta
+from typing import Any
+
+import torch
+from torch.distributed import PrefixStore, TCPStore  # type: ignore[attr-defined]
+
+from ..._base.library import COMMUNICATION, STOPPED, LockstepError, library
+from ..options import Options
+
+AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
+# Builds without libuv need this option. From 2.16 on, it is ignored with a warning.
+CLIENT_OPTIONS: dict[str, Any] = {"use_libuv": False} if torch.__version__ < "2.16.0.dev0" else {}
+STORE_TIMEOUT = timedelta(seconds=30)
+DEFAULT_PORT = 29500  # torchrun's
+ARRIVE_WITHIN_S = 600  # torchrun's
+WARN_AFTER_S = 20
+STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
+PROBE_S = 5
+COMPARED = "steps", "cpu_backend", "measures", "on_nonfinite", "memory_stop"
+
+
+def peek(store: Any, key: str) -> Any:
+    """Returns the JSON value of a key, or None if it is not set yet.
+
+    Older releases of PyTorch have no Store.check(), and their compare_set() corrupts Python's heap,
+    because it allocates its result without the GIL.
+    """
+    store.append(key, "")
+    return json.loads(store.get(key) or "null")
+
+
+def reach(address: str, port: int) -> tuple[str, str] | None:
+    """Connects to a port, and returns the local and the remote address, or None on failure."""
+    try:
+        with socket.create_connection((address, port), PROBE_S) as connection:
+            return connection.getsockname()[0], connection.getpeername()[0]
+    except OSError:
+        return None
+
+
+class Patience:
+    """The wait for the other hosts. It names those that are missing."""
+
+    def __init__(self, options: Options, warns: bool) -> None:
+        is_set = "run.deadline_s" in options.settings
+        self.limit_s = options.deadline_s if is_set else ARRIVE_WITHIN_S
+        self.began = time.monotonic()
+        self.warns = warns
+
+    def pause(self, missing: str) -> None:
+        """Sleeps briefly. Raises LockstepError after the time limit."""
+        waited_s = time.monotonic() - self.began
+        hint = "start the same command on each host, with the same address and port of the first"
+        if waited_s > self.limit_s:
+            raise LockstepError(f"{missing} within {self.limit_s:g} s", hint, COMMUNICATION)
+        if self.warns and waited_s > WARN_AFTER_S:
+            self.warns = False
+            sys.stderr.write(f"lockstep: warning: {missing} so far\n  hint: {hint}\n")
+        time.sleep(min(0.01 + waited_s / 20, 1))
+
+    def connect(self, address: str, port: int) -> tuple[Any, tuple[str, str]]:
+        """Returns a client of the store once it answers, and the result of reach()."""
+        while (ends := reach(address, port)) is None:
+            self.pause(f"the first host has not answered at {address}:{port}")
+        return TCPStore(address, port, timeout=STORE_TIMEOUT, **CLIENT_OPTIONS), ends
+
+
+def absent(kind: str, hosts: list[str | None]) -> str:
+    """Describes the ranks or nodes that have no host yet."""
+    missing = ", ".join(str(index) for index, host in enumerate(hosts) if host is None)
+    present = ", ".join(dict.fromkeys(filter(None, hosts)))
+    return f"{kind} {missing} of {len(hosts)} has not joined {present}"
+
+
+class RankPatience(Patience):
+    def pause(self, missing: str) -> None:
+        # cli/run.cpp has blocked these signals. If all ranks arrive soon, they stop together.
+        if time.monotonic() - self.began > PROBE_S and signal.sigpending() & STOP_SIGNALS:
+            sys.exit(STOPPED)
+        super().pause(missing)
+
+
+def _number(name: str, default: int | None = None) -> int:
+    text = os.environ.get(name) or str(default)
+    if not text.isdecimal():
+        raise LockstepError(f"{name} must be a number, not '{text}'", "check the job's environment")
+    return int(text)
+
+
+def _serve(address: str, port: int) -> object:
+    """Returns the store of rank 0, as init_process_group() would start it."""
+    shared: dict[str, Any] = dict(is_master=True, wait_for_workers=False, multi_tenant=True)
+    try:
+        with contextlib.suppress(RuntimeError):  # for example, in a build without libuv
+            return TCPStore(address, port, timeout=STORE_TIMEOUT, **shared)
+        return TCPStore(address, port, timeout=STORE_TIMEOUT, **shared, **CLIENT_OPTIONS)
+    except RuntimeError as error:
+        hint = "MASTER_ADDR must name the host of rank 0, and MASTER_PORT a free port"
+        problem = f"rank 0 cannot serve at {address}:{port}: {str(error).splitlines()[0]}"
+        raise LockstepError(problem, hint, COMMUNICATION) from None
+
+
+class Arrival:
+    """The store of a launch, and the cards of all its ranks."""
+
+    def __init__(self, options: Options) -> None:
+        """Collective. Raises LockstepError if a rank does not arrive, or if the ranks differ."""
+        self.rank, self.size = _number("RANK"), _number("WORLD_SIZE")
+        if self.rank >= self.size:
+            problem = f"RANK is {self.rank}, but WORLD_SIZE is {self.size}"
+            raise LockstepError(problem, "ranks count from 0")
+        self.address, self.port = os.environ["MASTER_ADDR"], _number("MASTER_PORT", DEFAULT_PORT)
+        serves = self.rank == 0 and os.environ.get(AGENT_STORE) != "True"
+        self.server = _serve(self.address, self.port) if serves else None
+        patience = RankPatience(options, warns=os.environ.get("LOCAL_RANK", "0") == "0")
+        client, ends = patience.connect(self.address, self.port)
+        common = {
+            "the version of Lockstep": library().lockstep_version().decode(),
+            "the version of PyTorch": torch.__version__.partition("+")[0],
+            "WORLD_SIZE": self.size,
+            "the use of --stage": bool(options.stage),
+            **{name: getattr(options, name) for name in COMPARED},
+            **options.settings,
+        }
+        card = dict(id=uuid.uuid4().hex, host=socket.gethostname(), process=os.getpid())
+        card.update(ends=list(ends), agent=os.environ.get("GROUP_RANK"), common=common)
+        self.launch, self.cards = self._exchange(PrefixStore("lockstep", client), card, patience)
+        self.store = PrefixStore(f"lockstep/{self.launch}", client)
+        self.is_store_reused = self.cards[0]["is_reused"]
+        self._compare()
+        # Two machines may have the same name, and two agents the same machine.
+        places = [(each["host"], each["ends"][0], each["agent"]) for each in self.cards]
+        numbers = {place: node for node, place in enumerate(dict.fromkeys(places))}
+        self.nodes = [numbers[place] for place in places]
+        names = [place[0] for place in numbers]
+        self.hosts = [
+            names[node] if names.count(names[node]) == 1 else f"{names[node]} (node {node})"
+            for node in self.nodes
+        ]
+
+    def _exchange(self, store: Any, card: dict[str, Any], patience: Patience) -> tuple[str, Any]:
+        """Returns the ID of the launch, and all cards."""
+        if self.rank == 0:
+            card["is_reused"] = peek(store, "launch") is not None
+            store.set("launch", json.dumps(card["id"]))
+        while True:
+            launch = peek(store, "launch")
+            store.set(f"{launch}/card {self.rank}", json.dumps(card))
+            cards = peek(store, f"{launch}/cards") or []
+            if card in cards:
+                return launch, cards
+            # The others read all cards only to name a missing rank, because that loads the store.
+            if self.rank == 0 or time.monotonic() - patience.began > patience.limit_s / 40:
+                cards = [peek(store, f"{launch}/card {rank}") for rank in range(self.size)]
+            if self.rank == 0 and all(cards):
+                store.set(f"{launch}/cards", json.dumps(cards))
+                return launch, cards
+            patience.pause(absent("rank", [each and each["host"] for each in cards]))
+
+    def _compare(self) -> None:
+        """Raises on all ranks unless their versions and settings are equal."""
+        first = self.cards[0]
+        for rank, card in enumerate(self.cards):
+            for name in {**first["common"], **card["common"]}:
+                ours, theirs = (each["common"].get(name, "not set") for each in (first, card))
+                if ours == theirs:
+                    continue
+                # The store may end with rank 0, so that waits until all have read the cards.
+                self.store.set(f"compared {self.rank}", "")
+                with contextlib.suppress(RuntimeError):
+                    self.store.wait([f"compared {each}" for each in range(self.size)])
+                raise LockstepError(
+                    f"the hosts differ: {name} is {ours!r} for rank 0 on {first['host']}, but "
+                    f"{theirs!r} for rank {rank} on {card['host']}",
+                    "install the same versions on all hosts, and pass them the same options",
+                )
+
+    def own_address(self) -> str:
+        """Returns the address at which the other hosts reach this one.
+
+        The first host may reach its own store through the loopback, so it asks the others.
+        """
+        local = self.cards[self.rank]["ends"][0]
+        outside = (each["ends"][1] for each in self.cards if not is_loopback(each["ends"][0]))
+        return str(next(outside, local) if is_loopback(local) else local)
+
+
+def is_loopback(address: str) -> bool:
+    return address.startswith("127.") or address == "::1"

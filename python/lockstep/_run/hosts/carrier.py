@@ -1,0 +1,99 @@
+"""Moves the messages of liblockstep with the sends and receives of Gloo
+(comm/transport/carried.cpp)."""
+
+from __future__ import annotations
+
+import collections
+import ctypes
+import dataclasses
+import enum
+import io
+import pickle
+import sys
+import time
+from collections.abc import Callable, Sequence
+from ctypes import POINTER, byref, c_char, c_double, c_int, c_int32, c_int64, c_void_p
+from datetime import timedelta
+from pathlib import PurePath
+from typing import Any
+
+import torch
+from torch.distributed import PrefixStore  # type: ignore[attr-defined]
+
+from ..._base import torch_private
+from ..._base.library import COMMUNICATION, LockstepError, call_private
+
+LONGEST_WAIT = timedelta(days=20)  # Gloo counts milliseconds in 31 bits
+ERROR_BYTES = 1024  # equals kCarryErrorBytes
+CONTAINERS = collections.OrderedDict, collections.Counter, set, frozenset, range, slice, torch.Size
+
+
+class Message(ctypes.Structure):
+    """A CarriedMessage."""
+
+    _fields_ = [("data", c_void_p), ("bytes", c_int64), ("peer", c_int32), ("is_send", c_int32)]
+
+
+Carry = ctypes.CFUNCTYPE(c_int, POINTER(Message), c_int, c_int, c_double, c_void_p)
+
+
+class DataUnpickler(pickle.Unpickler):
+    """Loads only plain data, so that nothing that another host sends is executed."""
+
+    def find_class(self, module: str, name: str) -> Any:
+        if rebuild := torch_private.tensor_rebuilder(module, name):
+            return rebuild
+        found = getattr(sys.modules.get(module), name, None)
+        if isinstance(found, type) and module.startswith("lockstep."):
+            if dataclasses.is_dataclass(found) or issubclass(found, (tuple, enum.Enum, Exception)):
+                return found
+        if isinstance(found, type) and (found in CONTAINERS or issubclass(found, PurePath)):
+            return found
+        raise LockstepError(f"another rank has sent a {module}.{name}", status=COMMUNICATION)
+
+
+class Carrier:
+    """A Gloo process group, and the lockstep_context on top of it."""
+
+    def __init__(self, store: Any, device: Any, rank: int, nodes: Sequence[int]) -> None:
+        """Collective. `nodes` has the node of each rank, and `store` has no keys yet."""
+        self.store, self.device, self.rank, self.nodes = store, device, rank, nodes
+        self.gloo = torch_private.gloo_group(store, rank, len(nodes), device, LONGEST_WAIT)
+        self.subgroups: collections.Counter[tuple[int, ...]] = collections.Counter()
+        self.callback = Carry(self._carry)
+        self.context = c_void_p()
+        placement = (c_int * len(nodes))(*nodes), len(nodes)
+        call_private("init_carried", self.callback, rank, *placement, byref(self.context))
+
+    def subgroup(self, ranks: Sequence[int]) -> Carrier:
+        """Collective over `ranks` only. They get connections of their own, because a timeout
+        closes all those of a Gloo group."""
+        members = tuple(ranks)
+        self.subgroups[members] += 1
+        store = PrefixStore(f"group {hash(members)} {self.subgroups[members]}", self.store)
+        nodes = [self.nodes[each] for each in members]
+        return Carrier(store, self.device, members.index(self.rank), nodes)
+
+    @staticmethod
+    def loads(pickled: Any) -> Any:
+        return DataUnpickler(io.BytesIO(pickled)).load()
+
+    def _carry(self, messages: Any, count: int, tag: int, deadline_s: float, error: int) -> int:
+        """Implements comm::Carry, on a thread of the library."""
+        began, peer = time.monotonic(), -1
+        try:
+            works = []
+            for each in messages[:count]:
+                peer = each.peer
+                data = (c_char * each.bytes).from_address(each.data)
+                start: Callable[..., Any] = self.gloo.send if each.is_send else self.gloo.recv
+                works.append((peer, start([torch.frombuffer(data, dtype=torch.uint8)], peer, tag)))
+            limit = min(timedelta(seconds=deadline_s), LONGEST_WAIT)
+            for peer, work in works:  # noqa: B007
+                work.wait(limit)
+        except Exception as raised:  # ctypes would only print it
+            text = f"no answer from rank {peer} after {time.monotonic() - began:.0f} s: {raised}"
+            reason = text.encode(errors="replace")[: ERROR_BYTES - 1]
+            ctypes.memmove(error, reason, len(reason))
+            return 1
+        return 0
