@@ -60,6 +60,7 @@ nav:
   - Installation and clusters:
       - guides/install.md
       - guides/clusters.md
+      - guides/hosts.md
       - guides/containers.md
       - guides/failures.md
       - guides/troubleshooting.md

@@ -34,7 +34,15 @@ TEST(RunArguments, warns_only_of_options_that_would_have_had_an_effect) {
   EXPECT_TRUE(split_run_arguments({"-t0", "--max_restarts=0", "--master_port=1", "a.py"}).warnings.empty());
 }
 
-TEST(RunArguments, rejects_several_nodes_and_other_behaviour) {
+TEST(RunArguments, several_nodes_pass_their_options_to_the_agent) {
+  const RunArguments split = split_run_arguments(
+      {"--nnodes", "2", "--node_rank=1", "-t3", "--max-restarts=1", "--steps=3", "a.py", "--nnodes=3"});
+  EXPECT_TRUE(split.has_several_nodes());
+  EXPECT_EQ(split.of_agent, (Words{"--nnodes=2", "--node-rank=1", "--tee=3"}));
+  EXPECT_FALSE(split_run_arguments({"--nnodes=1:1", "--master-addr=a", "a.py"}).has_several_nodes());
+}
+
+TEST(RunArguments, rejects_nodes_that_cannot_meet_and_other_behaviour) {
   for (const char* word :
        {"--nnodes=2", "--nnodes=1:4", "--node_rank=1", "--no-python", "--virtual-local-rank"})
     EXPECT_THROW(static_cast<void>(split_run_arguments({word, "a.py"})), Error) << word;

@@ -55,7 +55,7 @@ class Group:
         self.context = c_void_p()
         self.comm = c_void_p()
         self.carrier: Any = None  # moves the messages if MPI does not; see _run/hosts/carrier.py
-        self.loads: Callable[[Any], Any] = pickle.loads  # for the objects of other ranks
+        self.pickle: Any = pickle  # or another module with dumps() and loads()
         self.exchanges: list[Any] = []
         self.requests = Requests(self)
         # These subgroups close with this group. An entry is None if this rank is not a member.
@@ -97,7 +97,7 @@ class Group:
             members = (c_int * len(ranks))(*ranks), len(ranks)
             check(library().lockstep_init_group(self.context, *members, byref(context)))
         group = Group.connect(context, settings, carrier)
-        group.loads = self.loads
+        group.pickle = self.pickle
         group.parent_ranks = list(ranks)
         return group
 
@@ -209,20 +209,20 @@ class Group:
 
     def broadcast_object(self, obj: T, root: int = 0) -> T:
         is_root = self.visible_place().rank == root
-        pickled = pickle.dumps(obj) if is_root else b""
+        pickled = self.pickle.dumps(obj) if is_root else b""
         data = (c_char * max(self.gather_integers(len(pickled), "broadcast_object")))()
         data.raw = pickled
         self.broadcast_into(data, root, "broadcast_object")
-        return obj if is_root else cast(T, self.loads(memoryview(data)))
+        return obj if is_root else cast(T, self.pickle.loads(memoryview(data)))
 
     def allgather_object(self, obj: T) -> list[T]:
-        pickled = pickle.dumps(obj)
+        pickled = self.pickle.dumps(obj)
         block = c_char * max(self.gather_integers(len(pickled), "allgather_object"))
         everyone = (block * self.visible_place().size)()
         mine = block()
         mine.raw = pickled
         self.call("allgather", _bytes_of(mine), everyone, b"allgather_object")
-        return [self.loads(each) for each in everyone]
+        return [self.pickle.loads(each) for each in everyone]
 
     def visible_place(self) -> Place:
         """Returns the place that rank() and size() report."""

@@ -8,7 +8,6 @@ other features.
 from __future__ import annotations
 
 import contextlib
-import io
 import operator
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -453,15 +452,6 @@ def gloo_group(store: Any, rank: int, size: int, device: Any, timeout: timedelta
     options = gloo._Options()
     options._devices, options._threads, options._timeout = [device], 1, timeout
     return gloo(store, rank, size, options)
-
-
-def tensor_rebuilder(module: str, name: str) -> Callable[..., Any] | None:
-    """Returns a safe function for this name in the pickle of a tensor, or None."""
-    if (module, name) == ("torch.storage", "_load_from_bytes"):
-        return lambda data: torch.load(io.BytesIO(data), weights_only=True)
-    if (module, name) == ("torch._utils", "_rebuild_tensor_v2"):
-        return torch._utils._rebuild_tensor_v2
-    return None
 
 
 def ddp_comm_hooks(model: nn.Module) -> list[Any]:

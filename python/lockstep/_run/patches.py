@@ -115,7 +115,8 @@ SUPERVISING = (
     ),
     Patch(
         ("torch.distributed.rendezvous._create_c10d_store",),
-        "Lets a script that chooses its own port serve its own store.",
+        "Lets a script that chooses its own port serve its own store. After a restart under "
+        "torchrun, hides the keys of the earlier launch.",
     ),
     Patch(
         ("torch.multiprocessing.start_processes", "torch.multiprocessing.spawn.start_processes"),

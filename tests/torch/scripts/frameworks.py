@@ -37,6 +37,7 @@ def lightning():
     trainer = L.Trainer(
         accelerator="gpu" if on_gpus else "cpu",
         devices=devices,
+        num_nodes=int(os.environ["WORLD_SIZE"]) // devices,
         strategy="ddp",
         max_epochs=2,
         default_root_dir=output,

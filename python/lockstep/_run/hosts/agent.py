@@ -50,7 +50,7 @@ class Agent:
             descriptor, os.environ[VARIABLE] = tempfile.mkstemp(prefix="lockstep-")
             os.close(descriptor)
         self.file = Path(os.environ[VARIABLE])
-        os.environ.update({RELAUNCH: str(self.restarts)})
+        os.environ[RELAUNCH] = str(self.restarts)
         os.environ["LOCKSTEP_MAX_RESTARTS"] = str(self.max_restarts)
 
     def _facts(self) -> dict[str, Any]:
@@ -66,19 +66,19 @@ class Agent:
             _print(f"a rank on {socket.gethostname()} was killed by {signal.Signals(-code).name}")
             code = 128 - code
         needs_memory = self._facts().get("needs_memory") == self.restarts
-        if (code in FINAL and not needs_memory) or self.was_signalled:
-            self._exit(code)
-        if self.restarts >= self.max_restarts:
-            self._exit(code)
+        is_final = (code in FINAL and not needs_memory) or self.was_signalled
+        if is_final or self.restarts >= self.max_restarts:
+            self._exit(code, is_regular=code == 0)
         _print(f"exited with code {code}; restart {self.restarts + 1} of {self.max_restarts}")
         os.environ[RELAUNCH] = str(self.restarts + 1)
         os.closerange(3, 4096)  # a new process serves a new store
         os.execv(sys.executable, [sys.executable, *sys.argv])
 
-    def _exit(self, code: int) -> NoReturn:
+    def _exit(self, code: int, is_regular: bool = False) -> NoReturn:
         self.file.unlink(missing_ok=True)
-        sys.stdout.flush()
-        os._exit(code)  # a thread may still wait for the store
+        if is_regular:  # the other hosts still use the store while Python shuts down
+            sys.exit(code)
+        os._exit(code)  # a thread may wait for the store
 
     def _forward_signals(self) -> None:
         """Passes stop signals to the ranks. cli/run.cpp has blocked them, so torchrun's agent never

@@ -33,7 +33,7 @@ ARRIVE_WITHIN_S = 600  # torchrun's
 WARN_AFTER_S = 20
 STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
 PROBE_S = 5
-COMPARED = "steps", "cpu_backend", "measures", "on_nonfinite", "memory_stop"
+COMPARED = "steps", "cpu_backend", "measures", "on_nonfinite", "memory_stop", "on_restart"
 
 
 def peek(store: Any, key: str) -> Any:
@@ -64,9 +64,13 @@ class Patience:
         self.began = time.monotonic()
         self.warns = warns
 
+    @property
+    def waited_s(self) -> float:
+        return time.monotonic() - self.began
+
     def pause(self, missing: str) -> None:
         """Sleeps briefly. Raises LockstepError after the time limit."""
-        waited_s = time.monotonic() - self.began
+        waited_s = self.waited_s
         hint = "start the same command on each host, with the same address and port of the first"
         if waited_s > self.limit_s:
             raise LockstepError(f"{missing} within {self.limit_s:g} s", hint, COMMUNICATION)
@@ -84,15 +88,18 @@ class Patience:
 
 def absent(kind: str, hosts: list[str | None]) -> str:
     """Describes the ranks or nodes that have no host yet."""
-    missing = ", ".join(str(index) for index, host in enumerate(hosts) if host is None)
+    missing = [str(index) for index, host in enumerate(hosts) if host is None]
+    if not missing:
+        return f"another process has this {kind}'s number, and has not left"
+    kind, verb = (kind, "has") if len(missing) == 1 else (kind + "s", "have")
     present = ", ".join(dict.fromkeys(filter(None, hosts)))
-    return f"{kind} {missing} of {len(hosts)} has not joined {present}"
+    return f"{kind} {', '.join(missing)} of {len(hosts)} {verb} not joined {present}"
 
 
 class RankPatience(Patience):
     def pause(self, missing: str) -> None:
         # cli/run.cpp has blocked these signals. If all ranks arrive soon, they stop together.
-        if time.monotonic() - self.began > PROBE_S and signal.sigpending() & STOP_SIGNALS:
+        if self.waited_s > PROBE_S and signal.sigpending() & STOP_SIGNALS:
             sys.exit(STOPPED)
         super().pause(missing)
 
@@ -167,7 +174,7 @@ class Arrival:
             if card in cards:
                 return launch, cards
             # The others read all cards only to name a missing rank, because that loads the store.
-            if self.rank == 0 or time.monotonic() - patience.began > patience.limit_s / 40:
+            if self.rank == 0 or patience.waited_s > min(WARN_AFTER_S, patience.limit_s) / 2:
                 cards = [peek(store, f"{launch}/card {rank}") for rank in range(self.size)]
             if self.rank == 0 and all(cards):
                 store.set(f"{launch}/cards", json.dumps(cards))

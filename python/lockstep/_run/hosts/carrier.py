@@ -5,27 +5,20 @@ from __future__ import annotations
 
 import collections
 import ctypes
-import dataclasses
-import enum
-import io
-import pickle
-import sys
 import time
 from collections.abc import Callable, Sequence
 from ctypes import POINTER, byref, c_char, c_double, c_int, c_int32, c_int64, c_void_p
 from datetime import timedelta
-from pathlib import PurePath
 from typing import Any
 
 import torch
 from torch.distributed import PrefixStore  # type: ignore[attr-defined]
 
 from ..._base import torch_private
-from ..._base.library import COMMUNICATION, LockstepError, call_private
+from ..._base.library import call_private
 
 LONGEST_WAIT = timedelta(days=20)  # Gloo counts milliseconds in 31 bits
 ERROR_BYTES = 1024  # equals kCarryErrorBytes
-CONTAINERS = collections.OrderedDict, collections.Counter, set, frozenset, range, slice, torch.Size
 
 
 class Message(ctypes.Structure):
@@ -35,21 +28,6 @@ class Message(ctypes.Structure):
 
 
 Carry = ctypes.CFUNCTYPE(c_int, POINTER(Message), c_int, c_int, c_double, c_void_p)
-
-
-class DataUnpickler(pickle.Unpickler):
-    """Loads only plain data, so that nothing that another host sends is executed."""
-
-    def find_class(self, module: str, name: str) -> Any:
-        if rebuild := torch_private.tensor_rebuilder(module, name):
-            return rebuild
-        found = getattr(sys.modules.get(module), name, None)
-        if isinstance(found, type) and module.startswith("lockstep."):
-            if dataclasses.is_dataclass(found) or issubclass(found, (tuple, enum.Enum, Exception)):
-                return found
-        if isinstance(found, type) and (found in CONTAINERS or issubclass(found, PurePath)):
-            return found
-        raise LockstepError(f"another rank has sent a {module}.{name}", status=COMMUNICATION)
 
 
 class Carrier:
@@ -73,10 +51,6 @@ class Carrier:
         store = PrefixStore(f"group {hash(members)} {self.subgroups[members]}", self.store)
         nodes = [self.nodes[each] for each in members]
         return Carrier(store, self.device, members.index(self.rank), nodes)
-
-    @staticmethod
-    def loads(pickled: Any) -> Any:
-        return DataUnpickler(io.BytesIO(pickled)).load()
 
     def _carry(self, messages: Any, count: int, tag: int, deadline_s: float, error: int) -> int:
         """Implements comm::Carry, on a thread of the library."""
