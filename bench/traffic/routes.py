@@ -11,6 +11,7 @@ all of them alike. This file is also the script, which knows nothing of Lockstep
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import shlex
 import signal
@@ -29,6 +30,8 @@ def train(args: argparse.Namespace) -> None:
     import torch
     import torch.distributed as dist
 
+    with contextlib.suppress(OSError):  # Linux applies `nice` only within a session
+        Path("/proc/self/autogroup").write_text(str(os.nice(0)))
     dist.init_process_group("gloo")
     torch.manual_seed(0)
     layers = [torch.nn.Linear(args.width, args.width) for _ in range(args.layers)]
@@ -65,9 +68,6 @@ def commands(args: argparse.Namespace) -> dict[str, list[list[str]]]:
         "mpirun": [["", "mpirun", "-n", "2", *run]],
         "--nnodes": on_hosts(run, 29501),
     }
-    for index, option in enumerate(args.also):
-        jobs[f"mpirun {option}"] = [[*jobs["mpirun"][0], *option.split()]]
-        jobs[f"--nnodes {option}"] = on_hosts([*run, *option.split()], 29502 + index)
     return jobs
 
 
@@ -82,8 +82,8 @@ def await_suspension(files: Path, launchers: list[subprocess.Popen[bytes]]) -> l
     sys.exit((files / "log").read_text())
 
 
-def compare(args: argparse.Namespace, directory: Path) -> None:
-    os.environ["OMP_NUM_THREADS"] = "1"
+def measure(args: argparse.Namespace, directory: Path) -> dict[str, list[float]]:
+    """Launches each job once, and returns the mean step time of each of its turns."""
     jobs = {}
     for name, launchers in commands(args).items():
         files = directory / str(len(jobs))
@@ -92,7 +92,9 @@ def compare(args: argparse.Namespace, directory: Path) -> None:
         for host, *words in launchers:
             words += [SCRIPT, *sys.argv[1:], f"--files={files}"]
             command = ["on", host, shlex.join(words)] if host else words
-            started.append(subprocess.Popen(command, cwd=files, stdout=log, stderr=log))
+            started.append(
+                subprocess.Popen(command, cwd=files, stdout=log, stderr=log, start_new_session=True)
+            )
         jobs[name] = files, started
         await_suspension(*jobs[name])
     for turn in range(args.turns + 1):
@@ -104,10 +106,19 @@ def compare(args: argparse.Namespace, directory: Path) -> None:
             else:
                 for each in started:
                     each.wait()
-    times = {
+    return {
         name: [float(each) for each in (files / "ms").read_text().split()[1:]]
         for name, (files, _) in jobs.items()
     }
+
+
+def compare(args: argparse.Namespace) -> None:
+    os.environ["OMP_NUM_THREADS"] = "1"
+    times: dict[str, list[float]] = {}
+    for _ in range(args.launches):  # two launches of one job can differ by 4 %
+        with tempfile.TemporaryDirectory() as directory:
+            for name, own in measure(args, Path(directory)).items():
+                times.setdefault(name, []).extend(own)
     reference = "mpirun" if args.set else "torchrun"
     print(f"| launcher | step (ms) | relative to {reference}, with quartiles |\n|---|--:|--:|")
     for name, own in times.items():
@@ -120,13 +131,9 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("lockstep")
     parser.add_argument("--set", action="append", default=[], help="a setting of `lockstep run`")
-    parser.add_argument("--also", action="append", default=[], help="options for further jobs")
-    for option, default in dict(width=256, layers=4, batch=256, steps=60, turns=20).items():
+    sizes = dict(width=256, layers=4, batch=384, steps=70, turns=8, launches=4)
+    for option, default in sizes.items():
         parser.add_argument(f"--{option}", type=int, default=default)
     parser.add_argument("--files", help=argparse.SUPPRESS)
     given = parser.parse_args()
-    if given.files:
-        train(given)
-    else:
-        with tempfile.TemporaryDirectory() as scratch:
-            compare(given, Path(scratch))
+    train(given) if given.files else compare(given)

@@ -33,7 +33,7 @@ void MpiWatch::guard(const Topology& topology, bool stack_traces) {
     loss_ = loss;
     lost_ = true;
   });
-  watchdog_.emplace("watch", [this](Watchdog& self) { serve(self); });
+  watchdog_.emplace("watch", [this, nodes = topology.nodes()](Watchdog& self) { serve(self, nodes); });
 }
 
 void MpiWatch::announce_failure() {

@@ -18,8 +18,9 @@ namespace {
 constexpr double kVerdictWithin_s = 20.0;
 constexpr auto kPollSurveyEvery = std::chrono::milliseconds(5);
 constexpr double kDoingWithin_s = 3.0;  // finding the names of functions takes a busy machine a second
-constexpr auto kLookEvery =
-    std::chrono::milliseconds(50);  // 20 wake-ups a second cost nothing, and the answers come at once
+/// Between nodes, a look polls sockets, and a script's four watches would take 1 % of a core at the short
+/// interval. Both intervals are far below Survey::kSilentAfter_s.
+constexpr std::chrono::milliseconds kLookEvery{50}, kLookAcrossNodesEvery{200};
 
 double survey_clock_s() {
   return std::chrono::duration<double>(std::chrono::steady_clock::now().time_since_epoch()).count();
@@ -89,8 +90,8 @@ void MpiWatch::publish(int transport, const Position& position) {
   recorder_.note(transport, position);
 }
 
-void MpiWatch::serve(Watchdog& self) {
-  while (self.sleep(kLookEvery)) {
+void MpiWatch::serve(Watchdog& self, int nodes) {
+  while (self.sleep(nodes > 1 ? kLookAcrossNodesEvery : kLookEvery)) {
     std::unique_lock lock(mutex_);
     answer_all();
     hear_comparisons();

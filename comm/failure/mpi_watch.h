@@ -95,7 +95,7 @@ class MpiWatch {
     int from = 0;
   };
 
-  void serve(Watchdog& self);
+  void serve(Watchdog& self, int nodes);
   // Under the lock:
   void answer_all();
   /// Starts to receive messages of any length with that tag, and removes the complete ones from `pending`.

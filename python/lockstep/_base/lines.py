@@ -31,7 +31,7 @@ from .user_code import is_below, is_users_code
 
 # A sample delays the training by about 0.2 ms. The interval grows once a short run would have
 # enough samples.
-SHORTEST_INTERVAL_S, LONGEST_INTERVAL_S, ENOUGH_SAMPLES = 0.05, 0.1, 100
+SHORTEST_INTERVAL_S, LONGEST_INTERVAL_S, ENOUGH_SAMPLES = 0.05, 0.25, 100
 MOST_SAMPLES = 4096  # at most this many samples wait for a report
 DEEPEST_STACK = 256
 LONGEST_FILE = 150  # a file name is shortened to this many bytes

@@ -8,10 +8,8 @@ is in this package. Exceptions from the user's code or from a library, LockstepE
 
 from __future__ import annotations
 
-import contextlib
 import os
 import traceback
-from collections.abc import Iterator
 
 from .library import LockstepError
 from .messages import OWN_FILES
@@ -37,10 +35,17 @@ def raise_if_own_bug(error: Exception, *expected: type[Exception]) -> None:
             ) from error
 
 
-@contextlib.contextmanager
-def swallowed(*expected: type[Exception]) -> Iterator[None]:
-    """Like contextlib.suppress(Exception), but calls raise_if_own_bug()."""
-    try:
-        yield
-    except Exception as error:
-        raise_if_own_bug(error, *expected)
+class swallowed:
+    """Like contextlib.suppress(Exception), but calls raise_if_own_bug(). A generator would cost
+    each step more."""
+
+    def __init__(self, *expected: type[Exception]) -> None:
+        self.expected = expected
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, frames: object) -> bool:
+        if isinstance(error, Exception):
+            raise_if_own_bug(error, *self.expected)
+        return isinstance(error, Exception)

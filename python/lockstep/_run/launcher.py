@@ -57,6 +57,7 @@ from .timing.monitor import Monitor
 
 T = TypeVar("T")
 INTERVAL_S = 0.25  # between two rounds of a supervising thread
+MANY_STEPS = 5  # in that interval
 
 
 class Launcher:
@@ -265,19 +266,24 @@ class Launcher:
         """Collective. Exchanges stop requests and statistics until the script has ended
         everywhere."""
         while True:
-            ended = self.stop.exchange(self.ended.is_set(), self.hangs.is_blocked)
+            flags = self.hangs.is_blocked, self.nonfinite.is_bad, *self.usage.flags()
+            ended, bad_ranks, *saving = self.stop.exchange(self.ended.is_set(), *flags)
             if ended == self.ranks:
                 break
             self.hangs.some_ended = ended > 0
             self.log.exchange(self.groups.control)
             self.monitor.exchange()
-            self.nonfinite.exchange(self.groups.control)
+            self.nonfinite.exchange(self.groups.control, bad_ranks)
             self.directory.flush()
             if self.ended.is_set():
                 time.sleep(INTERVAL_S / 10)
+            step = self.steps.count
             self.ended.wait(INTERVAL_S)
+            if self.options.uses_store and self.steps.count - step > MANY_STEPS:
+                # Short steps would feel the rounds. Only mpirun kills so soon that a stop is urgent.
+                self.ended.wait(INTERVAL_S)
             # The memory check comes last, so that the next round passes on its stop request.
-            self.usage.exchange()
+            self.usage.exchange(saving)
             # The next round may wait for another rank, so the log is written before it.
             self.log.flush()
         self.all_ended.set()

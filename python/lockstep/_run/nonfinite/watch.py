@@ -118,12 +118,11 @@ class Watch(Observer):
             while self.has_reported != self.is_bad and time.monotonic() < limit:
                 time.sleep(0.01)
 
-    def exchange(self, group: Group) -> None:
+    def exchange(self, group: Group, bad_ranks: int) -> None:
         """Collective. Reports bad or recovered weights, and ends the job once its patience is
         over."""
         if self.mode == "off":
             return
-        (bad_ranks,) = sum_counts(group, [self.is_bad], "the check for NaN")
         if bad_ranks and self.origin is None:
             everyone = group.allgather_object(self._contribution())
             if any(each.findings.bad_step is not None for each in everyone):
@@ -175,7 +174,8 @@ class Watch(Observer):
         self._check_now()
         self.is_bad = self.observations.findings.bad_step is not None
         self.patience_s = float("inf")
-        self.exchange(self.groups.world)
+        (bad_ranks,) = sum_counts(self.groups.world, [self.is_bad], "the check for NaN")
+        self.exchange(self.groups.world, bad_ranks)
         if self.origin is None:
             return {}, None
         fields = {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from ctypes import c_int64
 
 from torch.optim import Optimizer
@@ -23,6 +24,7 @@ class Traffic(Observer):
         self.context = context
         self.is_countable = context.options.settings.get("allreduce.name") != "library"
         library().lockstep_private_host_bytes.restype = c_int64
+        self.is_studied = "LOCKSTEP_TRAFFIC" in os.environ or bool(context.options.simulated_link)
         self.total = 0
         self.steps = self.bytes = 0  # after the first steps
 
@@ -30,6 +32,8 @@ class Traffic(Observer):
         if step == 1:
             device = device_of(optimizer)
             self.is_countable &= device.type == "cpu" and backend_of(device) in ("lockstep", "")
+        if step > FIRST_STEPS + 1 and not (self.is_countable or self.is_studied):
+            return
         # The calls before the first step set the script up.
         missed = sorted(backend.left_to_gloo) if step > 1 else []
         backend.left_to_gloo.clear()

@@ -100,14 +100,15 @@ class Stop:
             self.observers.before_blocked_stop()
         self.directory.abort_stopped(reason)
 
-    def exchange(self, ended: bool, is_blocked: bool) -> int:
-        """Collective, on a supervising thread. Returns the number of ranks whose script has
-        ended."""
+    def exchange(self, ended: bool, is_blocked: bool, *others: bool) -> list[int]:
+        """Collective, on a supervising thread. Returns the number of ranks whose script has ended,
+        and that of the ranks with each of the other flags. One collective disturbs training less
+        than several."""
         control = self.groups.control
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
         self.file.poll()
-        flags: list[int] = [ended, self._signal() > 0, is_blocked]
-        count, signals, blocked = sum_counts(control, flags, "a round of supervision")
+        flags: list[int] = [ended, self._signal() > 0, is_blocked, *others]
+        count, signals, blocked, *counts = sum_counts(control, flags, "a round of supervision")
         self.some_blocked = blocked > 0
         if signals and not self.requested:
             with self.lock:
@@ -132,7 +133,7 @@ class Stop:
                 self._clean_up_and_abort()
         if self.requested and not (ended or self.polled or self.reason):
             self._stop_without_step()
-        return count
+        return [count, *counts]
 
     def _clean_up_and_abort(self) -> None:
         """Collective. Cleans up and ends the job, while the script can neither step nor fail."""

@@ -16,7 +16,7 @@ from torch.optim import Optimizer
 
 from ..._base import exhaustion
 from ..._base.library import ask_private, call_private
-from ..distributed.groups import Groups, sum_counts
+from ..distributed.groups import Groups
 from ..frameworks import saves_on_sigterm
 from ..observers import Observer
 from ..options import Options
@@ -56,7 +56,6 @@ class Usage(Observer):
     ) -> None:
         """Collective. Opens the monitor in liblockstep."""
         self.directory = directory
-        self.control = groups.control
         self.saves = NOTHING  # the most that any rank would save; often only rank 0 does
         self.optimizer: Callable[[], Optimizer | None] = lambda: None  # the last step's optimizer
         self.framework_saves = False  # the script's framework saves on a stop signal
@@ -81,12 +80,15 @@ class Usage(Observer):
         if step == 1:
             self.gpu = _name_of(device_of(optimizer))
 
-    def exchange(self) -> None:
-        """Collective, in each round of supervision. Samples the usage, and may request a stop."""
-        self.rounds += 1
+    def flags(self) -> list[bool]:
+        """Returns what a stop would save on this rank."""
         own = self._saves()
-        flags: list[int] = [own >= EARLIER_STEP, own >= CURRENT_STEP]
-        counts = sum_counts(self.control, flags, "what a stop would save")
+        return [own >= EARLIER_STEP, own >= CURRENT_STEP]
+
+    def exchange(self, counts: list[int]) -> None:
+        """Collective, in each round of supervision, with the sums of flags(). Samples the usage,
+        and may request a stop."""
+        self.rounds += 1
         self.saves = sum(map(bool, counts))
         request: dict[str, object] = {}
         if self.rounds >= FIRST_GPU_ROUND and self.rounds & (self.rounds - 1) == 0:
