@@ -321,8 +321,8 @@ class Launcher:
         status, code = ("stopped", STOPPED) if reason else ("done", 0)
         if divergence:
             status, code = "failed", divergence.status
-        if reason:
-            self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
+        if reason and self.directory.has_terminal:
+            self.directory.print(f"stopped by {reason} after {self.steps.count} steps")
         fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
         fields.update(self.communication.finish(stopped=bool(reason)))
         fields.update(self.settings.finish(), **self.traffic.summary())

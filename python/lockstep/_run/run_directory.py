@@ -137,6 +137,8 @@ class RunDirectory:
         """Collective. Creates and locks the directory, or ends the job if rank 0 cannot."""
         self.groups = groups
         self.rank = groups.world.place.rank
+        # Without MPI, each host has a command of its own, which must say how the job has ended.
+        self.has_terminal = (groups.world.place.local_rank if job.hosts else self.rank) == 0
         self.step = 0
         self.observers = observers
         # The host that outcome.json reports as failed. If None, it is the host of a lost rank.
@@ -144,7 +146,7 @@ class RunDirectory:
         self.aborting = threading.RLock()
         opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
         if isinstance(opened, LockstepError):
-            if self.rank == 0:
+            if self.has_terminal:
                 kind = "config error" if opened.status == CONFIG else "busy error"
                 _print_error(opened, kind + self._first_host())
             self._end_before_start(opened)
@@ -236,9 +238,10 @@ class RunDirectory:
         self._end_before_start(error)
 
     def report_common(self, error: LockstepError, kind: str) -> None:
-        """Records and prints an error that all ranks have, on rank 0 only."""
+        """Records an error that all ranks have, and prints it once per terminal."""
         if self.rank == 0:
             self.record(**_failure_fields(error, f"{kind}: {error.message}"))
+        if self.has_terminal:
             _print_error(error, kind + self._first_host())
 
     def _first_host(self) -> str:
@@ -342,8 +345,7 @@ class RunDirectory:
         return self._is_first()
 
     def _is_first(self) -> bool:
-        """Returns True on one rank of the job. Without MPI, each host has a terminal and such a
-        rank."""
+        """Returns True on one rank of the job, or without MPI on one of each host."""
         node = f"-{job.hosts.arrival.nodes[self.rank]}" if job.hosts else ""
         try:
             Path(self.path, f".reporter-{self.launch}{node}").touch(exist_ok=False)

@@ -4,11 +4,14 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import ctypes
+import os
 import time
 from collections.abc import Callable, Sequence
 from ctypes import POINTER, byref, c_char, c_double, c_int, c_int32, c_int64, c_void_p
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -28,6 +31,18 @@ class Message(ctypes.Structure):
 
 
 Carry = ctypes.CFUNCTYPE(c_int, POINTER(Message), c_int, c_int, c_double, c_void_p)
+
+
+def calm_gloo_threads() -> None:
+    """Keeps the threads that serve Gloo's sockets from preempting others.
+
+    Such a thread spins while a sender holds the connection's lock. If it has taken the sender's
+    core, that lasts for a whole time slice, and cost a compressed step 13 % without a spare core.
+    """
+    for thread in Path("/proc/self/task").iterdir():
+        with contextlib.suppress(OSError):
+            if (thread / "comm").read_bytes().startswith(b"gloo_tcp_loop"):
+                os.sched_setscheduler(int(thread.name), os.SCHED_BATCH, os.sched_param(0))
 
 
 class Carrier:

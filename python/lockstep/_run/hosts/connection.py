@@ -11,7 +11,7 @@ from ..._base.library import COMMUNICATION, LockstepError
 from ..options import Options
 from .agent import VARIABLE
 from .arrival import Arrival
-from .carrier import Carrier
+from .carrier import Carrier, calm_gloo_threads
 from .lifeline import Lifeline
 
 
@@ -34,6 +34,7 @@ class Hosts:
             hint = "allow TCP connections between the hosts; GLOO_SOCKET_IFNAME selects the interface"
             summary = str(error).partition("\n")[0]
             raise LockstepError(f"the ranks cannot connect: {summary}", hint, COMMUNICATION) from None
+        calm_gloo_threads()
         job.hosts = self
 
     def tell_agent(self, **facts: object) -> None:
