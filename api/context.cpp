@@ -118,8 +118,8 @@ extern "C" int lockstep_private_init_world(double deadline_s, const char* run_di
 }
 
 /// For the Python package: `size` ranks on these nodes, whose messages `carry` moves.
-extern "C" int lockstep_private_init_carried(lockstep::comm::Carry carry, int rank, const int* nodes, int size,
-                                             lockstep_context** context) {
+extern "C" int lockstep_private_init_carried(lockstep::comm::Carry carry, int rank, const int* nodes,
+                                             int size, lockstep_context** context) {
   using namespace lockstep;
   return api::create_context(context, [&] {
     const comm::Topology topology(std::vector<int>(nodes, nodes + size));

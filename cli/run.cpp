@@ -81,8 +81,8 @@ cxxopts::Options script_run_usage() {
       ("numa-binding", "bind each rank near its GPU: node, socket, exclusive, core-complex, auto or off",
        cxxopts::value<std::string>(), "MODE")  //
       ("nnodes", "run on this many hosts without MPI; -n counts per host", cxxopts::value<std::string>(),
-       "N")                                                                                   //
-      ("node-rank", "this host's number, from 0", cxxopts::value<std::string>(), "I")         //
+       "N")                                                                            //
+      ("node-rank", "this host's number, from 0", cxxopts::value<std::string>(), "I")  //
       ("master-addr", "the address of host 0", cxxopts::value<std::string>(), "HOST")  //
       ("standalone", "accepted, like --rdzv-endpoint and torchrun's other options");
   return options;
@@ -102,7 +102,8 @@ constexpr const char* kAgentVariable = "LOCKSTEP_AGENT";
 /// The role of this process in a job whose ranks meet through PyTorch's store instead of MPI.
 enum class StoreRole : std::uint8_t { none, agent, rank };
 
-StoreRole store_role(const cxxopts::ParseResult& words, const launch::RunArguments& given, bool starts_ranks) {
+StoreRole store_role(const cxxopts::ParseResult& words, const launch::RunArguments& given,
+                     bool starts_ranks) {
   if (environment_variable(kAgentVariable) != nullptr) {
     ::prctl(PR_SET_PDEATHSIG, SIGKILL);  // an orphan would keep the other hosts from restarting
     return StoreRole::rank;
@@ -115,9 +116,10 @@ StoreRole store_role(const cxxopts::ParseResult& words, const launch::RunArgumen
   if (launcher == TorchLauncher::none || (launcher == TorchLauncher::platform && given.nnodes))
     return StoreRole::none;
   if (starts_ranks) {
-    std::fprintf(stderr,
-                 "lockstep: warning: WORLD_SIZE is set, but with -n this host trains alone; to train together, "
-                 "add --nnodes N --node-rank I --master-addr HOST\n");
+    std::fprintf(
+        stderr,
+        "lockstep: warning: WORLD_SIZE is set, but with -n this host trains alone; to train together, "
+        "add --nnodes N --node-rank I --master-addr HOST\n");
     return StoreRole::none;
   }
   return words["max-restarts"].as<int>() != 0 ? StoreRole::agent : StoreRole::rank;

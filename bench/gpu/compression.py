@@ -26,6 +26,7 @@ VARIANTS = {
     "DDP": ("", "none"),
     "DDP with fp16_compress_hook": ("", "fp16"),
     **{f"lockstep run, {name}": (name, "none") for name in ("fp16", "int8", "int4", "powersgd")},
+    "lockstep run under torchrun, int4": ("int4", "none"),
 }
 
 
@@ -51,7 +52,7 @@ def train(options: argparse.Namespace) -> None:
     ring_bytes = (
         2 * (options.ranks - 1) / options.ranks * sum(each.nbytes for each in net.parameters())
     )
-    link_mb_s = round(ring_bytes / (2e3 * options.compute_ms))
+    link_mb_s = round(ring_bytes / (1e3 * options.ratio * options.compute_ms))
     x, times = torch.ones(8, WIDTH, device="cuda"), []
     for step in range(WARM_UP_STEPS + options.steps):
         if step == WARM_UP_STEPS - 1:
@@ -83,6 +84,8 @@ def compare(options: argparse.Namespace) -> None:
     )
     reference = 0.0
     for name, (compressor, hook) in VARIANTS.items():
+        if options.only not in name:
+            continue
         with tempfile.TemporaryDirectory() as directory:
             launcher = [
                 sys.executable,
@@ -91,23 +94,14 @@ def compare(options: argparse.Namespace) -> None:
                 "--standalone",
                 "--local-addr=127.0.0.1",
             ]
-            if compressor:
-                launcher = [
-                    options.lockstep,
-                    "run",
-                    "--run-dir",
-                    directory,
-                    "--set",
-                    f"compress.name={compressor}",
-                ]
-            command = [
-                *launcher,
-                f"--nproc-per-node={options.ranks}",
-                __file__,
-                *sys.argv[1:],
-                "--hook",
-                hook,
-            ]
+            launcher.append(f"--nproc-per-node={options.ranks}")
+            run = [options.lockstep, "run", f"--run-dir={directory}"]
+            run.append(f"--set=compress.name={compressor}")
+            if "under torchrun" in name:
+                launcher += ["--no-python", *run]
+            elif compressor:
+                launcher = [*run, launcher[-1]]
+            command = [*launcher, __file__, *sys.argv[1:], "--hook", hook]
             ran = subprocess.run(command, capture_output=True, text=True, check=False)
         if ran.returncode != 0:
             sys.exit(ran.stdout + ran.stderr)
@@ -140,6 +134,8 @@ if __name__ == "__main__":
     parser.add_argument("--ranks", type=int, default=4)
     parser.add_argument("--steps", type=int, default=9)
     parser.add_argument("--compute-ms", type=float, default=600, help="of forward and backward")
+    parser.add_argument("--ratio", type=float, default=2, help="the all-reduce's time over that")
+    parser.add_argument("--only", default="", help="the variants with this text in their names")
     parser.add_argument("--hook", help=argparse.SUPPRESS)
     given = parser.parse_args()
     train(given) if given.hook else compare(given)

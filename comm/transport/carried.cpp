@@ -56,8 +56,8 @@ class CarriedTransport final : public HostTransport {
     // The signature has 15 bits. It keeps the messages of different calls apart.
     const int tag = id_ << 15 | signature_of(position_in(operation, true, type_of(sends, receives)));
     std::array<char, kCarryErrorBytes> error{};
-    if (messages.empty() ||
-        ranks_.carry(messages.data(), static_cast<int>(messages.size()), tag, deadline_s(), error.data()) == 0)
+    if (messages.empty() || ranks_.carry(messages.data(), static_cast<int>(messages.size()), tag,
+                                         deadline_s(), error.data()) == 0)
       return;
     throw Error(Fault::communication,
                 fmt::format("{} (sequence {}) failed: {}", operation.name, operation.sequence, error.data()),

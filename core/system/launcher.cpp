@@ -109,7 +109,8 @@ TorchLauncher read_torch_launcher(const Variables& variable) {
   if (!is_set("RANK") || !is_set("WORLD_SIZE") || !is_set("MASTER_ADDR") || is_set("LOCKSTEP_RUN_DIR"))
     return TorchLauncher::none;
   if (is_set("TORCHELASTIC_RUN_ID")) return TorchLauncher::torchrun;
-  const bool is_alone = text(variable, "WORLD_SIZE") == "1" || read_launch(variable).launcher != Launcher::none;
+  const bool is_alone =
+      text(variable, "WORLD_SIZE") == "1" || read_launch(variable).launcher != Launcher::none;
   return is_alone ? TorchLauncher::none : TorchLauncher::platform;
 }
 

@@ -26,7 +26,7 @@ enum class Treatment : std::uint8_t {
   ranks,
   binding,
   module,
-  own,       ///< Lockstep has the same option
+  own,  ///< Lockstep has the same option
   nodes,
   place,     ///< says where the nodes meet; one node needs none
   unneeded,  ///< on one node, Lockstep does the same without it

@@ -15,6 +15,10 @@ import subprocess
 import sys
 import time
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from lockstep._run.startup.early import Early
+
 
 def is_rank_zero() -> bool:
     """Returns whether the launcher's variables name this process rank 0, or are not set."""
@@ -59,7 +63,7 @@ def record_failure(directory: str, failure: "dict[str, object]") -> None:
 
 def reject(problem: str, hint: str, status: int = 2) -> None:
     """Prints an error of the start, records it for the launcher and the run, and exits."""
-    kind = "communication error" if status == 4 else "config error"
+    kind, status = ("communication error", 4) if status == 4 else ("config error", 2)
     if not is_rank_zero():
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         time.sleep(4)  # if rank 0 has the same problem, the launcher ends this rank first
@@ -194,6 +198,18 @@ def enter_trial(command: str) -> str:
     return directory or ""
 
 
+def run_script(early: "Early") -> None:
+    """Runs this rank of `lockstep run`, or the agent that starts this host's ranks, and exits."""
+    if early.options.agent:
+        from lockstep._run.hosts.agent import Agent
+
+        Agent(early.options).run()
+    early.end_import()
+    from lockstep._run.launcher import Launcher
+
+    sys.exit(Launcher(early).run())
+
+
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt cannot pass through C++
     runs_script = sys.argv[2] == "run"
@@ -228,15 +244,8 @@ def main() -> None:
             from lockstep._run.check.confinement import confine
 
             confine(check_directory)
-        if runs_script and options.agent:
-            from lockstep._run.hosts.agent import Agent
-
-            Agent(options).run()
         if runs_script:
-            early.end_import()
-            from lockstep._run.launcher import Launcher
-
-            sys.exit(Launcher(early).run())
+            run_script(early)
         if checks_script:
             from lockstep._run.check.verdict import check_script
 
@@ -249,7 +258,7 @@ def main() -> None:
 
         sys.exit(run_command(sys.argv[1:]))
     except LockstepError as error:
-        reject(error.message, error.hint, 4 if runs_script and error.status == 4 else 2)
+        reject(error.message, error.hint, error.status)
 
 
 if __name__ == "__main__":

@@ -69,6 +69,11 @@ foreach(group train scripts start)
                                                       ${CMAKE_CURRENT_SOURCE_DIR}/workstations.py $<TARGET_FILE:lockstep> ${group})
   set_tests_properties(cluster.workstations_${group} PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 600 PROCESSORS 2)
 endforeach()
+# Scripts on two hosts without MPI; `hosts.py LOCKSTEP faults` lets twenty faults happen.
+set(hosts ${slow_link} --ranks-per-host 2 --mbit 0 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/hosts.py $<TARGET_FILE:lockstep>)
+add_test(NAME cluster.hosts COMMAND ${hosts})
+add_test(NAME cluster.hosts_faults COMMAND ${CMAKE_COMMAND} -E env LOCKSTEP_DRAWS=3 ${hosts} faults)
+set_tests_properties(cluster.hosts cluster.hosts_faults PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 1800 RUN_SERIAL TRUE)
 # A slow link that `lockstep scale` names as the cause.
 add_test(NAME cluster.scale COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/scale_test.sh ${slow_link} $<TARGET_FILE:lockstep>)
 set_tests_properties(cluster.scale PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 240 PROCESSORS 2)

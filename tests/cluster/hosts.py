@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """hosts.py LOCKSTEP [CASE...]: scripts on two hosts without MPI, ssh or a shared disk.
 
-    tests/cluster/slow_link.sh --ranks-per-host 2 --mbit 0 -- tests/cluster/hosts.py build/release/lockstep
+    tests/cluster/slow_link.sh --ranks-per-host 2 --mbit 0 -- tests/cluster/hosts.py LOCKSTEP
 
 Without a case, it runs all but `faults`, which takes its number of draws from LOCKSTEP_DRAWS (20).
 """
@@ -90,7 +90,9 @@ def link_bytes(lab):
     for way, setting in zip(WAYS, settings):
         arguments = f"--set={setting}", *script, *["--method=fsdp"] * setting.startswith("fsdp")
         ours, theirs = counted(lab.run(way, *arguments).log()), counted(lab.mpirun(*arguments))
-        print(f"  {setting}: {ours:.3f} bytes per parameter, {theirs:.3f} under mpirun, {plain:.3f} without")
+        print(
+            f"  {setting}: {ours:.3f} bytes per parameter, {theirs:.3f} under mpirun, {plain:.3f} without"
+        )
         assert abs(ours / theirs - 1) < 0.02 and ours < 0.75 * plain
 
 
@@ -113,7 +115,7 @@ def stop_and_resume(lab):
         job.await_text("step 5 is done")
         job.process(node).send_signal(number)
         job.finish(75)
-        assert "restart" not in job.log(), job.log()
+        assert "restart 1 of" not in job.log(), job.log()
         assert starts(lab.run(way, *arguments, per_host=1))[0] > 5
         assert are_equal(weights(lab, "weights", 2), weights(lab, "whole", 2))
 
@@ -202,7 +204,9 @@ def faults(lab):
             again = lab.start("agent", *arguments, per_host=1, nodes=[node], port=job.port)
             job.processes += again.processes
         job.finish(0)
-        print(f"  {kind} of node {node}: ended in {ended_s:.1f} s, resumed at step {starts(job)[-1]}")
+        print(
+            f"  {kind} of node {node}: ended in {ended_s:.1f} s, resumed at step {starts(job)[-1]}"
+        )
         assert starts(job)[-1] == latest, job.log()
         assert are_equal(weights(lab, "weights", 2), weights(lab, "whole", 2))
 

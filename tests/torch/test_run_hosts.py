@@ -131,7 +131,9 @@ def test_different_settings_are_rejected_before_the_script(scripts):
 
 def test_a_missing_rank_is_named(scripts):
     scripts.write("")
-    variables = dict(RANK="0", WORLD_SIZE="3", MASTER_ADDR="127.0.0.1", MASTER_PORT=str(free_port()))
+    variables = dict(
+        RANK="0", WORLD_SIZE="3", MASTER_ADDR="127.0.0.1", MASTER_PORT=str(free_port())
+    )
     log = scripts.run("--set", "run.deadline_s=1", env=variables, status=4)
     assert "ranks 1, 2 of 3 have not joined" in log
 

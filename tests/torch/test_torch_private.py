@@ -105,6 +105,12 @@ def test_no_other_module_uses_private_names():
     )
 
 
+def test_a_gloo_group_needs_no_default_group():
+    device = private.gloo_device("", "127.0.0.1")
+    group = private.gloo_group(dist.HashStore(), 0, 1, device, datetime.timedelta(seconds=9))
+    assert (group.rank(), group.size()) == (0, 1)
+
+
 def test_every_declared_patch_names_an_attribute():
     import multiprocessing.spawn  # noqa: F401  (PyTorch 2.1 does not import it)
 

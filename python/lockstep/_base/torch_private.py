@@ -447,7 +447,7 @@ def gloo_device(interface: str, address: str) -> Any:
 
 
 def gloo_group(store: Any, rank: int, size: int, device: Any, timeout: timedelta) -> Any:
-    """Collective. Returns a Gloo backend on this device, of which torch.distributed knows nothing."""
+    """Collective. Returns a Gloo backend on this device, unknown to torch.distributed."""
     gloo: Any = dist.ProcessGroupGloo
     options = gloo._Options()
     options._devices, options._threads, options._timeout = [device], 1, timeout

@@ -32,6 +32,7 @@ from .distributed import backend, ddp, gpu_setup, rendezvous
 from .distributed.context import Context
 from .distributed.groups import Groups
 from .frozen import use as frozen
+from .hosts.carrier import calm_gloo_threads
 from .nonfinite.watch import Watch
 from .observers import Observers
 from .progress.progress import Progress
@@ -208,6 +209,8 @@ class Launcher:
         self.directory.step = step
         if step == 1:
             self.startup.after_first_step()
+            if self.options.uses_store:
+                calm_gloo_threads()  # those of the script's groups
         if not self.groups.own_loop:
             self.groups.own_loop = job.has_optimizers()
         self.observers.after_step(step, optimizer)
@@ -280,7 +283,7 @@ class Launcher:
             step = self.steps.count
             self.ended.wait(INTERVAL_S)
             if self.options.uses_store and self.steps.count - step > MANY_STEPS:
-                # Short steps would feel the rounds. Only mpirun kills so soon that a stop is urgent.
+                # Rounds slow short steps down, and only mpirun kills ranks soon after a signal.
                 self.ended.wait(INTERVAL_S)
             # The memory check comes last, so that the next round passes on its stop request.
             self.usage.exchange(saving)

@@ -34,6 +34,10 @@ def _print(text: str) -> None:
     sys.stderr.write(f"lockstep: {text}\n")
 
 
+def _print_failure(text: str) -> None:
+    _print(f"communication error [on {socket.gethostname()}]: {text}")
+
+
 class Agent:
     """One launch of this host's ranks."""
 
@@ -119,7 +123,7 @@ class Agent:
             self._exit(CONFIG)
         except Exception as error:
             summary = str(error).partition("\n")[0]
-            _print(f"communication error [on {socket.gethostname()}]: the hosts cannot meet: {summary}")
+            _print_failure(f"the hosts cannot meet: {summary}")
             return COMMUNICATION
         return 0
 
@@ -128,7 +132,9 @@ class Agent:
         from torch.distributed.elastic.rendezvous.utils import parse_rendezvous_endpoint
 
         patience = Patience(self.options, warns=True)
-        endpoint = parsed.rdzv_endpoint or f"{parsed.master_addr}:{parsed.master_port or DEFAULT_PORT}"
+        endpoint = (
+            parsed.rdzv_endpoint or f"{parsed.master_addr}:{parsed.master_port or DEFAULT_PORT}"
+        )
         try:
             if parsed.rdzv_backend not in ("static", "c10d"):
                 return
@@ -141,7 +147,7 @@ class Agent:
             while not all(hosts := [peek(store, f"{prefix} {each}") for each in nodes]):
                 patience.pause(absent("node", hosts))
         except LockstepError as error:
-            _print(f"communication error [on {socket.gethostname()}]: {error}")
+            _print_failure(str(error))
             self._exit(error.status)
         except (RuntimeError, ValueError):  # the agent reports a lost store and a bad option
             pass

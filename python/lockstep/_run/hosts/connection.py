@@ -31,9 +31,9 @@ class Hosts:
         except LockstepError:
             raise
         except RuntimeError as error:
-            hint = "allow TCP connections between the hosts; GLOO_SOCKET_IFNAME selects the interface"
-            summary = str(error).partition("\n")[0]
-            raise LockstepError(f"the ranks cannot connect: {summary}", hint, COMMUNICATION) from None
+            hint = "allow TCP between the hosts; GLOO_SOCKET_IFNAME selects the interface"
+            problem = "the ranks cannot connect: " + str(error).partition("\n")[0]
+            raise LockstepError(problem, hint, COMMUNICATION) from None
         calm_gloo_threads()
         job.hosts = self
 

@@ -82,7 +82,9 @@ class Lifeline:
         self.timeout_s = _heartbeat_timeout_s()
         before = _descriptors()
         store = PrefixStore("lifeline", arrival.store)
-        self.gloo = torch_private.gloo_group(store, arrival.rank, arrival.size, device, LONGEST_WAIT)
+        self.gloo = torch_private.gloo_group(
+            store, arrival.rank, arrival.size, device, LONGEST_WAIT
+        )
         for descriptor in _descriptors() - before if self.timeout_s else ():
             _keep_alive(descriptor, self.timeout_s)
         self.thread = threading.Thread(target=self._listen, name="lockstep lifeline", daemon=True)
