@@ -161,8 +161,10 @@ def restarts(lab):
         job = lab.start(way, *own, *RESUMING, *script, launcher=launcher, per_host=1)
         job.await_text("step 25 is done")
         os.kill(process_of(job, 1), signal.SIGKILL)
+        began = time.monotonic()
         job.finish(0)
         assert len(starts(job)) == 2 and starts(job)[1] >= 20, job.log()
+        print(f"  {way}: resumed at step {starts(job)[1]}, done {time.monotonic() - began:.0f} s after the kill")
 
 
 def absent_hosts(lab):
