@@ -32,7 +32,6 @@ from .distributed import backend, ddp, gpu_setup, rendezvous
 from .distributed.context import Context
 from .distributed.groups import Groups
 from .frozen import use as frozen
-from .hosts.carrier import calm_gloo_threads
 from .nonfinite.watch import Watch
 from .observers import Observers
 from .progress.progress import Progress
@@ -209,8 +208,6 @@ class Launcher:
         self.directory.step = step
         if step == 1:
             self.startup.after_first_step()
-            if self.options.uses_store:
-                calm_gloo_threads()  # those of the script's groups
         if not self.groups.own_loop:
             self.groups.own_loop = job.has_optimizers()
         self.observers.after_step(step, optimizer)

@@ -37,7 +37,7 @@ def calm_gloo_threads() -> None:
     """Keeps the threads that serve Gloo's sockets from preempting others.
 
     Such a thread spins while a sender holds the connection's lock. If it has taken the sender's
-    core, that lasts for a whole time slice, and cost a compressed step 13 % without a spare core.
+    core, that lasts for a whole time slice, which slows compressed steps on a busy machine.
     """
     for thread in Path("/proc/self/task").iterdir():
         with contextlib.suppress(OSError):
