@@ -84,7 +84,7 @@ def await_suspension(files: Path, launchers: list[subprocess.Popen[bytes]]) -> l
 
 def measure(args: argparse.Namespace, directory: Path) -> dict[str, list[float]]:
     """Launches each job once, and returns the mean step time of each of its turns."""
-    jobs = {}
+    jobs: dict[str, tuple[Path, list[subprocess.Popen[bytes]]]] = {}
     for name, launchers in commands(args).items():
         files = directory / str(len(jobs))
         files.mkdir()

@@ -37,7 +37,7 @@ class Pickler(pickle.Pickler):
 
 class Unpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
-        found = getattr(sys.modules.get(module), name, None)
+        found: Any = getattr(sys.modules.get(module), name, None)
         is_class = isinstance(found, type)
         if is_class and module.startswith("lockstep."):
             if dataclasses.is_dataclass(found) or issubclass(found, (tuple, enum.Enum, Exception)):
