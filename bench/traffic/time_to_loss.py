@@ -101,7 +101,7 @@ class Benchmark:
         else:
             # Few steps suffice if the link takes most of their time.
             is_slow = ratio > 1 and setting in ("none", "bf16")
-            count, steady = (3, 1) if is_slow else (24, 16) if ratio >= 1 else (56, 48)
+            count, steady = (3, 1) if is_slow else (8, 4) if ratio > 1 else (40, 32)
             timed, steps = self.runs(setting, mbit, count), self.steps_to_target(self.runs(setting))
         if steps == math.inf:
             return []

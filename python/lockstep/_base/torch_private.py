@@ -441,6 +441,20 @@ def gloo_creator() -> Callable[[Any, Any], Any] | None:
     return registry._plugins["GLOO"].creator_fn  # type: ignore[no-any-return]
 
 
+def gloo_device(interface: str, address: str) -> Any:
+    """Returns a device of Gloo that listens on the interface, or else on the address."""
+    gloo: Any = dist.ProcessGroupGloo
+    return gloo.create_device(**({"interface": interface} if interface else {"hostname": address}))
+
+
+def gloo_group(store: Any, rank: int, size: int, device: Any, timeout: timedelta) -> Any:
+    """Collective. Returns a Gloo backend on this device, unknown to torch.distributed."""
+    gloo: Any = dist.ProcessGroupGloo
+    options = gloo._Options()
+    options._devices, options._threads, options._timeout = [device], 1, timeout
+    return gloo(store, rank, size, options)
+
+
 def ddp_comm_hooks(model: nn.Module) -> list[Any]:
     """Returns the list from which a copy of a DDP model registers its communication hooks again."""
     return getattr(model, "_comm_hooks", [])

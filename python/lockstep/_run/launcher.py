@@ -57,6 +57,7 @@ from .timing.monitor import Monitor
 
 T = TypeVar("T")
 INTERVAL_S = 0.25  # between two rounds of a supervising thread
+MANY_STEPS = 5  # in that interval
 
 
 class Launcher:
@@ -265,19 +266,24 @@ class Launcher:
         """Collective. Exchanges stop requests and statistics until the script has ended
         everywhere."""
         while True:
-            ended = self.stop.exchange(self.ended.is_set(), self.hangs.is_blocked)
+            flags = self.hangs.is_blocked, self.nonfinite.is_bad, *self.usage.flags()
+            ended, bad_ranks, *saving = self.stop.exchange(self.ended.is_set(), *flags)
             if ended == self.ranks:
                 break
             self.hangs.some_ended = ended > 0
             self.log.exchange(self.groups.control)
             self.monitor.exchange()
-            self.nonfinite.exchange(self.groups.control)
+            self.nonfinite.exchange(self.groups.control, bad_ranks)
             self.directory.flush()
             if self.ended.is_set():
                 time.sleep(INTERVAL_S / 10)
+            step = self.steps.count
             self.ended.wait(INTERVAL_S)
+            if self.options.uses_store and self.steps.count - step > MANY_STEPS:
+                # Rounds slow short steps down, and only mpirun kills ranks soon after a signal.
+                self.ended.wait(INTERVAL_S)
             # The memory check comes last, so that the next round passes on its stop request.
-            self.usage.exchange()
+            self.usage.exchange(saving)
             # The next round may wait for another rank, so the log is written before it.
             self.log.flush()
         self.all_ended.set()
@@ -315,8 +321,8 @@ class Launcher:
         status, code = ("stopped", STOPPED) if reason else ("done", 0)
         if divergence:
             status, code = "failed", divergence.status
-        if reason:
-            self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
+        if reason and self.directory.has_terminal:
+            self.directory.print(f"stopped by {reason} after {self.steps.count} steps")
         fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
         fields.update(self.communication.finish(stopped=bool(reason)))
         fields.update(self.settings.finish(), **self.traffic.summary())
@@ -332,6 +338,8 @@ class Launcher:
             self.directory.report_common(divergence, "diverged error")
         elif self.groups.world.place.rank == 0:
             self.directory.record(status=status, exit_code=code, reason=reason)
+        if reason == MEMORY_STOP and job.hosts is not None:
+            job.hosts.tell_agent(needs_memory=int(os.environ.get("LOCKSTEP_RELAUNCH", 0)))
         self.groups.close(code)
         return code
 
