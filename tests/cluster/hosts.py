@@ -164,7 +164,9 @@ def restarts(lab):
         began = time.monotonic()
         job.finish(0)
         assert len(starts(job)) == 2 and starts(job)[1] >= 20, job.log()
-        print(f"  {way}: resumed at step {starts(job)[1]}, done {time.monotonic() - began:.0f} s after the kill")
+        print(
+            f"  {way}: resumed at step {starts(job)[1]}, done {time.monotonic() - began:.0f} s after the kill"
+        )
 
 
 def absent_hosts(lab):

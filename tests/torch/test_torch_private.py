@@ -30,7 +30,7 @@ NOT_PYTORCH = {
     "Lockstep": "_base _loop _reference _run _train",
     "Python": (
         "_asdict _current_frames _exit _fields _frozen_importlib _getframe _inheriting _inst _obj "
-        "_replace _args_from_interpreter_flags _run_exitfuncs _run_module_as_main _shutdown"
+        "_make _replace _args_from_interpreter_flags _run_exitfuncs _run_module_as_main _shutdown"
     ),
     "Lightning": "_trainer",
     "NumPy": "_bit_generator _frombuffer _rand _reconstruct",
