@@ -16,6 +16,7 @@ constexpr double kMargin = 0.05;
 constexpr double kClearGain = 0.25, kClearGain_s = 0.02;
 /// A median of five steps ignores a pause, such as an evaluation.
 constexpr std::int64_t kFewestSteps = 5, kWindow = 8, kHistory = 32;
+constexpr std::int64_t kRestSteps = 400;
 /// A probe lasts for kMargin of a step, and for more than a time slice. All take this share of the run.
 constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.004;
 /// A measured excess holds for so many steps, and only under like conditions.
@@ -115,6 +116,11 @@ bool AutoChoice::changes_level() {
     wanted_ = strict;
   }
   if (waits[level_] - waits[wanted_] >= std::max(kClearGain * step_s, kClearGain_s)) return true;
+  // Under like conditions, only a gain justifies an early return to a level.
+  const Excess& left = excess_.at(wanted_);
+  if (!gains(wanted_) && count_ - left.step < kRestSteps &&
+      are_alike(left.transfer_per_compute, excess_.at(level_).transfer_per_compute))
+    wanted_ = level_;
   const bool agrees = earlier != level_ && (earlier > level_) == (wanted_ > level_);
   return wanted_ != level_ && agrees && at_level_ >= kFewestSteps;
 }
