@@ -19,6 +19,7 @@ optimizers: list[torch.optim.Optimizer] = [
     torch.optim.AdamW(named.values(), task.rate, (0.9, beta), weight_decay=decay)
 ]
 if matrices:
+    vars(torch)["bfloat16"] = torch.float32  # Muon's bf16 is very slow on many CPUs
     optimizers.append(torch.optim.Muon(matrices, momentum=0.9, adjust_lr_fn="match_rms_adamw"))
 for step in range(task.steps):
     model.zero_grad()

@@ -20,6 +20,7 @@ import math
 import re
 import statistics
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -66,7 +67,10 @@ class Benchmark:
             command = [SLOW_LINK, "--mbit", str(mbit), "--"]
             command += launch_command(self.program, ours, script, 1)
             with stored.with_suffix(".partial").open("w") as file:
-                subprocess.run(command, cwd=self.output, stdout=file, stderr=file, check=True)
+                subprocess.run(command, cwd=self.output, stdout=file, stderr=file, check=False)
+            # PyTorch sometimes aborts the interpreter while that exits.
+            if stored.with_suffix(".partial").read_text().count('{"loss"') < len(SEEDS.split(",")):
+                sys.exit(f"a launch has failed; see {stored.with_suffix('.partial')}")
             stored.with_suffix(".partial").rename(stored)
         return stored.read_text()
 

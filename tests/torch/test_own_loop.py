@@ -130,9 +130,8 @@ def test_a_launcher_that_does_not_fit_mpi_is_found_after_mpi4py_has_started_it(t
         "import sys; sys.modules['torch'] = None; from mpi4py import MPI; import lockstep; "
         "lockstep.init()"
     )
-    assert "but MPI sees 1 rank(s)" in launch(
-        [sys.executable, "-c", code], tmp_path, status=1, env=variables
-    )
+    log = launch([sys.executable, "-c", code], tmp_path, status=1, env=variables)
+    assert ("torchrun started 2" if "RANK" in variables else "but MPI sees 1 rank(s)") in log
 
 
 def test_small_and_large_gradients_leave_a_bucket_with_the_same_bits(tmp_path, warm_python):

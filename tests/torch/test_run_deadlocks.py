@@ -220,7 +220,7 @@ def test_an_inquiry_that_is_never_closed_still_gives_a_report(monkeypatch):
 def test_one_rank_per_node_probes_rank_0_whose_queue_is_short(monkeypatch, ranks):
     hosts = [f"n{rank // 2}" for rank in range(ranks)]
     barrier, values, one_at_a_time = threading.Barrier(ranks), [None] * ranks, threading.Lock()
-    connections, reach = collections.Counter(), rendezvous._reach
+    connections, reach = collections.Counter(), rendezvous.reach
 
     def counted_reach(address, port):
         with one_at_a_time:
@@ -240,7 +240,7 @@ def test_one_rank_per_node_probes_rank_0_whose_queue_is_short(monkeypatch, ranks
     monkeypatch.setenv("MASTER_ADDR", "127.0.0.1")
     monkeypatch.setattr(socket, "gethostname", lambda: "127.0.0.1")
     monkeypatch.setattr(rendezvous, "_interfaces", dict)
-    monkeypatch.setattr(rendezvous, "_reach", counted_reach)
+    monkeypatch.setattr(rendezvous, "reach", counted_reach)
     listener = socket.create_server(("127.0.0.1", 0), backlog=2)
     monkeypatch.setattr(rendezvous, "_listen", lambda everywhere: listener)
     with ThreadPoolExecutor(ranks) as pool:

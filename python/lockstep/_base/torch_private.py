@@ -104,7 +104,6 @@ EXTRA_STATE = "_extra_state"  # the key of get_extra_state() in a state_dict()
 own_parameters: Callable[[nn.Module], Mapping[str, nn.Parameter | None]] = operator.attrgetter(
     "_parameters"
 )
-own_modules: Callable[[nn.Module], Mapping[str, nn.Module | None]] = operator.attrgetter("_modules")
 own_buffers: Callable[[nn.Module], Mapping[str, torch.Tensor | None]] = operator.attrgetter(
     "_buffers"
 )

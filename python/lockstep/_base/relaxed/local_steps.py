@@ -207,7 +207,7 @@ class LocalSteps(Meetings):
     def has_share(self, module: nn.Module, share: float) -> bool:
         """Returns whether the module has more than this share of the values that it follows."""
         entries = self.outer.entries
-        own = sum(each.numel() for key, each in _parameters(module).items() if key in entries)
+        own: int = sum(each.numel() for key, each in _parameters(module).items() if key in entries)
         return own > share * sum(each.anchor.numel() for each in entries.values())
 
     def state_dict(self) -> dict[str, Any]:

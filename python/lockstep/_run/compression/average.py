@@ -231,7 +231,7 @@ class Average:
 
     def end_step(self, parameters: Tensors, gradients: Tensors, counts: bool = True) -> bool:
         """Collective. Returns whether `plan` has changed, in which case there is no exchange. If
-        the audit fails, it makes replicas with `gradients` equal. Levels.end_step() has `counts`."""
+        the audit fails, it makes replicas with `gradients` equal. See Levels for `counts`."""
         stored, before = self.context.stored, self.plan
         if self.is_new:
             self.is_new = False
