@@ -301,6 +301,8 @@ class Average:
                 "compress.min_elements are never compressed, and a low-rank compressor needs "
                 "matrices that are much larger than its rank"
             )
+        elif self.steps < self.plan.fill_steps:
+            text += f", because its first {self.plan.fill_steps} steps send 8 bits"
         elif self.scatters:
             text += "; the all-gathers of the weights stay exact"
         self.context.directory.note(text)
