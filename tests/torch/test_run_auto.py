@@ -81,7 +81,9 @@ def test_optimizers_that_may_amplify_noise_get_8_bits(scripts, name):
         pytest.skip("needs PyTorch 2.9")
     other = f"""
     class Own(torch.optim.SGD): pass
-    optimizer = vars(torch.optim).get("{name}", Own)([net[0].weight, net[2].weight], lr=0.01)
+    optimizer = torch.optim.SGD([net[0].bias, net[2].bias], lr=0.01)
+    second = vars(torch.optim).get("{name}", Own)([net[0].weight, net[2].weight], lr=0.01)
+    step = lambda first=step: (first(), second.step(), second.zero_grad())
     """
     scripts.write(DDP_SCRIPT, other, TRAIN)
     scripts.run(*overrides(SLOW), "train.py", 10, ranks=2)

@@ -41,7 +41,8 @@ class Step:
         times: dict[str, Any] = {"level": self.level, "probe": self.probe}
         if self.probe:
             marks = self.probe_marks
-            self.probe["latency_s"], self.probe["bulk_s"] = map(_seconds, marks, marks[1:])
+            *latencies, bulk_s = map(_seconds, marks, marks[1:])
+            self.probe.update(latency_s=min(latencies), bulk_s=bulk_s)
         if self.sizes:
             wait_s = sum(_seconds(*each) for each in self.waits)
             overlap_s = _seconds(self.first_bucket, self.ended) if self.first_bucket else 0
@@ -117,7 +118,8 @@ class StepClock:
             return
         size = min(max(int(share * self.bytes) // 4, 1), LARGEST_PROBE_BYTES // 4)
         values, step = torch.zeros(size, dtype=torch.float32, device=self.device), self.step
-        for each in values[:1], values[:1], values:  # the first one only aligns the ranks
+        # The first one aligns the ranks. One delayed latency would make the link seem fast.
+        for each in *[values[:1]] * 4, values:
             if (work := all_reduce(each)) is not None:
                 work.wait()
             step.probe_marks.append(self._mark())

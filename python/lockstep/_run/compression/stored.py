@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import functools
 import json
 import pickle
 from pathlib import Path
@@ -16,12 +17,14 @@ from typing import Any
 
 from torch import load as unpatched_load, save as unpatched_save
 from torch.optim import Optimizer
+from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from ..._base.drift import checksums
 from ..._base.group import Group
 from ..._base.kept.code import replacing, write_json
 from ..._base.run_files import COMPRESSOR_STATE_FILE, COMPRESSORS_FILE
 from ..._base.stepping import parameters_of
+from ..._base.torch_private import uncompiled
 from ..observers import Observer
 from ..options import Options
 from ..run_directory import RunDirectory
@@ -53,7 +56,12 @@ class Stored(Observer):
             with contextlib.suppress(OSError, ValueError, TypeError):
                 self.choices = dict(json.loads(Path(directory.path, COMPRESSORS_FILE).read_text()))
             self.choices = world.broadcast_object(self.choices)
+            # Observers see only one optimizer of a step, whereas Muon usually comes with AdamW.
+            register_optimizer_step_pre_hook(uncompiled(functools.partial(self._note_type)))
         self.has_state = is_own and any(world.allgather_object(self.source is not None))
+
+    def _note_type(self, optimizer: Optimizer, *_: object) -> None:
+        self.optimizer_types.add(type(optimizer))
 
     def key_of(self, members: list[int], nodes: int) -> str:
         """Returns the key of a new exchange."""
@@ -71,7 +79,6 @@ class Stored(Observer):
                 write_json(Path(self.directory.path, COMPRESSORS_FILE), self.choices)
 
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
-        self.optimizer_types.add(type(optimizer))
         if self.optimizer is not None or not self.is_own:
             return
         self.optimizer = optimizer

@@ -46,12 +46,12 @@ def _for_rule(rule: LocalSteps, compresses: bool, is_on_gpu: bool) -> list[str]:
     return advice
 
 
-def _for_ddp(context: Context) -> list[str]:
+def _for_ddp(context: Context, is_on_gpu: bool) -> list[str]:
     """Returns the advice for DDP, with a rule only if the compressors are used up."""
-    if context.options.compression.name in MILD:
-        return [AUTO]
+    nodes, plan = len(set(context.nodes())), context.options.compression
+    if plan.name in MILD:  # within a node of CPUs, the verdict adds a compressor that it has timed
+        return [AUTO] if nodes > 1 or (is_on_gpu and not plan.label) else []
     advice = []
-    nodes = len(set(context.nodes()))
     if nodes > 1 and ranks_per_node(context.nodes()):
         groups = "" if nodes == 2 else f" --set sync.hybrid.groups={nodes}"
         advice.append(
@@ -68,7 +68,7 @@ def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -
     if rule := next(iter(rules()), None):
         advice = _for_rule(rule, bool(context.options.compression.label), is_on_gpu)
     elif has_plain_ddp:
-        advice = _for_ddp(context)
+        advice = _for_ddp(context, is_on_gpu)
     elif sharded := [each for each in parameters if hasattr(each, "device_mesh")]:
         advice = _for_fsdp(context, sharded)
     return "; ".join(advice)
