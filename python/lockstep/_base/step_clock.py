@@ -42,7 +42,7 @@ class Step:
         if self.probe:
             marks = self.probe_marks
             *latencies, bulk_s = map(_seconds, marks, marks[1:])
-            self.probe.update(latency_s=min(latencies), bulk_s=bulk_s)
+            self.probe.update(latency_s=sorted(latencies)[1], bulk_s=bulk_s)
         if self.sizes:
             wait_s = sum(_seconds(*each) for each in self.waits)
             overlap_s = _seconds(self.first_bucket, self.ended) if self.first_bucket else 0
