@@ -42,6 +42,7 @@ lockstep_library(
           message/message_codec.cpp
           transport/backends.cpp
           transport/carried.cpp
+          transport/unreachable_interfaces.cpp
           transport/library_choice.cpp
           transport/mpi_baselines.cpp
           transport/mpi_isolated.cpp

@@ -31,7 +31,6 @@ lockstep_library(
           system/slurm_queue.cpp
           system/subprocess.cpp
           system/threads.cpp
-          system/unreachable_interfaces.cpp
           system/watchdog.cpp
           system/wrapped_rank.cpp
           device/device.cpp

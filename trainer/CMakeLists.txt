@@ -98,6 +98,7 @@ lockstep_library(
           run/refit_statistics.cpp
           run/rescue.cpp
           run/resume.cpp
+          run/remote_disks.cpp
           run/run_context.cpp
           run/run_facts.cpp
           run/state_kinds.cpp

@@ -20,7 +20,7 @@ constexpr std::int64_t kRestSteps = 400;
 /// A probe lasts for kMargin of a step, and for more than a time slice. All take this share of the run.
 constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.004;
 /// A measured excess holds for so many steps, and only under like conditions.
-constexpr double kMemorySteps = 1000;
+constexpr double kExcessSteps = 1000;
 
 bool are_alike(double one, double other) { return one < 2 * other && other < 2 * one; }
 
@@ -91,7 +91,7 @@ std::vector<double> AutoChoice::predicted_waits() {
   std::vector<double> waits;
   for (const LevelCost& level : probe_.levels) {
     const Excess& known = excess_.at(waits.size());
-    const bool holds = static_cast<double>(count_ - known.step) < kMemorySteps &&
+    const bool holds = static_cast<double>(count_ - known.step) < kExcessSteps &&
                        are_alike(ratio, known.transfer_per_compute);
     const double link_s = link_wait_s(level, transfer_s), saved_s = transfer_s * (own.share - level.share);
     double wait_s = link_s + (holds ? known.seconds : saved_s > 0 ? 0 : excess_s);

@@ -29,12 +29,12 @@
 #include "comm/transport/mpi_options.h"
 #include "comm/transport/processors.h"
 #include "comm/transport/rank_loss.h"
+#include "comm/transport/unreachable_interfaces.h"
 #include "comm/worlds.h"
 #include "core/system/host_name.h"
 #include "core/system/hydra.h"
 #include "core/system/launcher.h"
 #include "core/system/log.h"
-#include "core/system/unreachable_interfaces.h"
 #include "core/system/watchdog.h"
 #include "core/system/wrapped_rank.h"
 

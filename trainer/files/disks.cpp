@@ -5,6 +5,8 @@
 #include <fstream>
 #include <random>
 
+#include "core/system/input_file.h"
+
 namespace lockstep::trainer {
 
 namespace {
@@ -23,7 +25,7 @@ std::string pass_file(const fs::path& source, const fs::path& destination,
     if (has_failed && !file.empty() && failure.empty())
       failure = action + file.string() + "': " + std::strerror(errno);
   };
-  std::ifstream in(source, std::ios::binary);
+  std::ifstream in = open_if_regular(source);
   check(!in, "cannot read '", source);
   std::ofstream out(destination, std::ios::binary);
   check(!out, "cannot create '", destination);

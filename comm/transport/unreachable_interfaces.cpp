@@ -1,4 +1,4 @@
-#include "core/system/unreachable_interfaces.h"
+#include "comm/transport/unreachable_interfaces.h"
 
 #include <arpa/inet.h>
 #include <ifaddrs.h>
