@@ -22,7 +22,7 @@
 #include "core/system/launcher.h"
 #include "core/text.h"
 
-namespace lockstep {
+namespace lockstep::comm {
 
 namespace {
 
@@ -116,4 +116,4 @@ void exclude_unreachable_interfaces() {
         names.c_str(), this_host().c_str());
 }
 
-}  // namespace lockstep
+}  // namespace lockstep::comm

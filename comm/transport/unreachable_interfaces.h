@@ -3,11 +3,11 @@
 // the launcher's daemon is already connected to the other hosts, through interfaces that work.
 #pragma once
 
-namespace lockstep {
+namespace lockstep::comm {
 
 /// Call before MPI_Init. If the job has several hosts, excludes the interfaces that the daemon does not use
 /// and that are virtual, link-local or without a carrier. Other network cards stay in use, because they may
 /// be faster. Does nothing if the user or the site has selected interfaces.
 void exclude_unreachable_interfaces();
 
-}  // namespace lockstep
+}  // namespace lockstep::comm
