@@ -17,7 +17,7 @@ constexpr double kClearGain = 0.25, kClearGain_s = 0.02;
 /// A median of five steps ignores a pause, such as an evaluation.
 constexpr std::int64_t kFewestSteps = 5, kWindow = 8, kHistory = 32;
 constexpr std::int64_t kRestSteps = 400;
-/// A probe lasts for kMargin of a step, and for more than a time slice. All take this share of the run.
+/// The shortest transfer of a probe exceeds a time slice. All probes take this share of the run.
 constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.004;
 /// A measured excess holds for so many steps, and only under like conditions.
 constexpr double kExcessSteps = 1000;
@@ -32,12 +32,15 @@ double median_of(const std::deque<StepTime>& steps, std::int64_t last, Value val
   return values[(values.size() - 1) / 2];
 }
 
-double probe_s(double step_s) { return std::max(kMargin * step_s, kShortestProbe_s); }
+/// Returns how long a probe should transfer. A shorter one would scale up the jitter of the latency.
+double probe_s(const LinkProbe& last, double step_s) {
+  return std::max({kMargin * step_s, kShortestProbe_s, 2 * last.latency_s});
+}
 double probed_transfer_s(const LinkProbe& probe) {
   return std::max(probe.bulk_s - probe.latency_s, 1e-9) / probe.share;
 }
 bool is_long_enough(const LinkProbe& probe, double step_s) {
-  return probe.is_largest || probe.bulk_s - probe.latency_s >= probe_s(step_s) / 4;
+  return probe.is_largest || probe.bulk_s - probe.latency_s >= probe_s(probe, step_s) / 4;
 }
 
 /// Returns the finest level that waits for less than `share` of its step, or is about the fastest.
@@ -127,7 +130,7 @@ bool AutoChoice::changes_level() {
 
 /// Returns the share of a probe that is due now, or 0.
 double AutoChoice::next_probe() const {
-  const double step_s = compute_s_ + wait_s_, duration_s = probe_s(step_s);
+  const double step_s = compute_s_ + wait_s_, duration_s = probe_s(probe_, step_s);
   if (count_ < probing_until_ || (level_ == 0 && wait_s_ < kMargin * step_s)) return 0;
   const double change_s = wait_s_ - wait_at_probe_s_;
   const bool has_jumped =
@@ -136,7 +139,7 @@ double AutoChoice::next_probe() const {
   const auto age = static_cast<double>(count_ - probed_at_);
   const bool is_due = has_jumped || !are_alike(compute_s_, compute_at_probe_s_) ||
                       !is_long_enough(probe_, step_s) || (wanted_ != level_ && age >= 2) ||
-                      probe_.bulk_s + 2 * probe_.latency_s <= kProbeShare * age * step_s;
+                      2 * probe_.bulk_s + 4 * probe_.latency_s <= kProbeShare * age * step_s;
   return is_due ? std::min(duration_s / probed_transfer_s(probe_), 16 * probe_.share) : 0;
 }
 

@@ -32,7 +32,7 @@ struct LevelCost {
 
 struct LinkProbe {
   double latency_s = 0;  ///< an all-reduce of one value
-  double bulk_s = 0;
+  double bulk_s = 0;     ///< the faster of two, because a busy machine can delay either
   double share = 1;
   bool is_largest = true;         ///< no larger probe is possible
   std::vector<LevelCost> levels;  ///< those that may be selected, from the first one on

@@ -41,8 +41,8 @@ class Step:
         times: dict[str, Any] = {"level": self.level, "probe": self.probe}
         if self.probe:
             marks = self.probe_marks
-            *latencies, bulk_s = map(_seconds, marks, marks[1:])
-            self.probe.update(latency_s=sorted(latencies)[1], bulk_s=bulk_s)
+            seconds = list(map(_seconds, marks, marks[1:]))
+            self.probe.update(latency_s=sorted(seconds[::2])[1], bulk_s=min(seconds[1::2]))
         if self.sizes:
             wait_s = sum(_seconds(*each) for each in self.waits)
             overlap_s = _seconds(self.first_bucket, self.ended) if self.first_bucket else 0
@@ -119,7 +119,8 @@ class StepClock:
         size = min(max(int(share * self.bytes) // 4, 1), LARGEST_PROBE_BYTES // 4)
         values, step = torch.zeros(size, dtype=torch.float32, device=self.device), self.step
         # The first one aligns the ranks. One delayed latency would make the link seem fast.
-        for each in *[values[:1]] * 4, values:
+        one = values[:1]
+        for each in one, one, values, one, values, one:
             if (work := all_reduce(each)) is not None:
                 work.wait()
             step.probe_marks.append(self._mark())

@@ -20,6 +20,7 @@ struct Job {
   double compute_s = 0.2;
   std::function<double(int)> transfer_s = [](int) { return 0.2; };  ///< of all uncompressed buckets
   double latency_s = 5e-5, encode_s = 0;
+  double jitter_s = 0;   ///< the most by which a probe's transfer is delayed
   double unknown_s = 0;  ///< a cost of compressing of which AutoChoice is not told
   double backward = 0.65, last_bucket = 0.2;
   int buckets = 5;
@@ -67,7 +68,7 @@ class Training {
   LinkProbe probe(int number, double share) {
     const auto noisy = [&](double seconds) { return seconds * (0.9 + 0.25 * uniform(noise_)); };
     LinkProbe probe{noisy(job_.latency_s),
-                    noisy(job_.latency_s + share * job_.transfer_s(number)),
+                    noisy(job_.latency_s + share * job_.transfer_s(number)) + job_.jitter_s * uniform(noise_),
                     share,
                     share >= 1,
                     {}};
@@ -115,7 +116,7 @@ Outcome train(const Job& job, std::size_t first_level = 0) {
     if (decision.is_steady && !decision.note.empty()) outcome.notes.push_back(decision.note);
     if (decision.probe_share > 0) {
       probes.push_back(training.probe(step, decision.probe_share));
-      outcome.total_s += probes.back().bulk_s + 2 * probes.back().latency_s;
+      outcome.total_s += 2 * probes.back().bulk_s + 4 * probes.back().latency_s;
     }
   }
   return outcome;
@@ -185,6 +186,14 @@ TEST(AutoChoice, stays_exact_if_fewer_bytes_do_not_help) {
   EXPECT_EQ(train({.transfer_s = [](int) { return 0.08; }, .last_bucket = 0.05, .buckets = 20}).changes(), 0);
   EXPECT_EQ(train({.transfer_s = [](int) { return 0.002; }, .latency_s = 0.04}).changes(), 0);
   EXPECT_EQ(train({.transfer_s = [](int) { return 0.05; }, .encode_s = 0.05, .buckets = 1}).changes(), 0);
+}
+
+TEST(AutoChoice, does_not_take_the_jitter_of_a_long_latency_for_a_slow_link) {
+  for (std::uint64_t seed = 0; seed < 100; ++seed) {
+    Job job{.compute_s = 0.5, .latency_s = 0.16, .jitter_s = 0.02, .buckets = 1, .seed = seed};
+    job.transfer_s = [](int) { return 1e-4; };
+    EXPECT_LT(kSteps - std::ranges::count(train(job).levels, 0), 1) << seed;
+  }
 }
 
 TEST(AutoChoice, leaves_a_level_that_costs_more_than_predicted) {
