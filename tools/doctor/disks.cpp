@@ -14,6 +14,7 @@
 
 #include "core/device/memory.h"
 #include "core/system/host_clock.h"
+#include "core/system/launcher.h"
 
 namespace lockstep::doctor {
 namespace {
@@ -133,9 +134,10 @@ Finding assess_disks(Folder kind, const std::string& folder, const std::vector<A
     if (!error.empty()) {
       tell(State::bad, host + ": " + error, disk_hint(kind));
     } else if (kind == Folder::run && !disk.shared) {
-      tell(State::bad, host + " does not see what " + places.host_of_node(0) + " writes in '" + folder + "'",
-           "choose a directory on the shared file system with --run-dir: a requeued job may start on other "
-           "nodes");
+      tell(environment_variable("SLURM_JOB_ID") != nullptr ? State::bad : State::note,
+           host + " does not see what " + places.host_of_node(0) + " writes in '" + folder + "'",
+           "resume from the same first host, or choose a shared directory with --run-dir: a requeued job may "
+           "start on other nodes");
     } else if (disk.free < kFreeSpace) {
       tell(State::note, host + ": " + room_text + " in '" + folder + "'", disk_hint(kind));
     }

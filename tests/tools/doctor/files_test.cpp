@@ -2,6 +2,7 @@
 #include <gtest/gtest.h>
 
 #include <atomic>
+#include <cstdlib>
 #include <fstream>
 #include <memory>
 #include <nlohmann/json.hpp>
@@ -48,11 +49,14 @@ TEST(JudgeDisks, a_full_disk_is_named_with_its_host) {
   EXPECT_EQ(assess_disks(Folder::scratch, "/tmp", answers_of<Disk>({good, little}), kTwo).state, State::note);
 }
 
-TEST(JudgeDisks, the_run_folder_must_be_the_same_on_every_node) {
+TEST(JudgeDisks, only_slurm_needs_the_same_run_folder_on_every_node) {
   const Disk good{.size = 9 * kGiB, .free = 5 * kGiB, .bytes_per_s = 2e8};
   Disk apart = good;
   apart.shared = false;
+  ::setenv("SLURM_JOB_ID", "1", 1);
   EXPECT_EQ(assess_disks(Folder::run, "runs", answers_of<Disk>({good, apart}), kTwo).state, State::bad);
+  ::unsetenv("SLURM_JOB_ID");
+  EXPECT_EQ(assess_disks(Folder::run, "runs", answers_of<Disk>({good, apart}), kTwo).state, State::note);
   EXPECT_EQ(assess_disks(Folder::scratch, "/tmp", answers_of<Disk>({good, apart}), kTwo).state, State::ok);
 }
 
