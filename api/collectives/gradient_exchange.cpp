@@ -89,7 +89,7 @@ void GradientExchange::report_share() {
   if (!share_reported_) return;
   ranks_.sum(bytes);
   std::string name = compression.options().name;
-  if (name == comm::kOwn.name) name = compression.options().settings(name).text("class");
+  if (name == comm::kOwn.name) name = comm::own_class(compression.options().settings(name));
   if (bytes[1] > 0)
     ranks_.note(comm::compressed_share_text(name == "none" ? "compress.rules" : name, bytes[0] / bytes[1]));
 }

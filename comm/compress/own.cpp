@@ -15,6 +15,12 @@ using nlohmann::json;
 
 constexpr Setting kOwnSettings[] = {
     {"class", SettingType::text, "", "FILE.py:Class, which you can also give as compress.name"},
+    {"args",
+     SettingType::texts,
+     "[]",
+     "its constructor's arguments, such as compress.own.args.ratio=0.01",
+     {},
+     true},
     {"feedback", SettingType::boolean, "false",
      "error feedback: add what the payload has left out to the next gradient"},
 };
@@ -26,7 +32,7 @@ std::uintptr_t address_of(FlatSpan span) { return std::bit_cast<std::uintptr_t>(
 class Own final : public Compressor {
  public:
   Own(const Options& options, const CompressorContext& context)
-      : Compressor(context, options.boolean("feedback")), class_(options.text("class")) {}
+      : Compressor(context, options.boolean("feedback")), class_(own_class(options)) {}
   ~Own() override {
     if (!close_request_.empty()) compressor_server.load()(close_request_.c_str());
   }
@@ -104,7 +110,7 @@ class Own final : public Compressor {
     return sizes;
   }
 
-  /// The attributes of each parameter's instance, as Base64. Another class does not load them.
+  /// The attributes of each parameter's instance, as Base64. Other classes or arguments do not load them.
   void save_more(StateWriter& writer) const override {
     const json states = ask("save", json::object());
     for (const auto& [name, state] : states.items())
@@ -119,7 +125,9 @@ class Own final : public Compressor {
     if (!states.empty()) ask("load", {{"states", states}});
   }
 
-  [[nodiscard]] std::string scope() const { return "class " + class_.substr(class_.rfind(':') + 1); }
+  [[nodiscard]] std::string scope() const {
+    return "class " + class_.substr(class_.find(':', class_.rfind(".py:")) + 1);
+  }
 
   std::string class_;
   FlatArray sizes_, received_;
@@ -149,6 +157,12 @@ const CompressorRegistry::Row kOwn{
 
 const CompressorRegistry::Row& compressor_row(std::string_view name) {
   return name == kOwn.name ? kOwn : compressors().row(name);
+}
+
+std::string own_class(const Options& settings) {
+  std::string arguments;
+  for (const std::string& each : settings.texts("args")) arguments += (arguments.empty() ? "(" : ", ") + each;
+  return settings.text("class") + arguments + (arguments.empty() ? "" : ")");
 }
 
 bool uses_own_compressor(const CompressionOptions& options) {

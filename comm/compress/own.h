@@ -15,6 +15,9 @@ extern const CompressorRegistry::Row kOwn;
 /// Like compressors().row(), but it also knows `own`.
 [[nodiscard]] const CompressorRegistry::Row& compressor_row(std::string_view name);
 
+/// Returns the class and its arguments as "FILE.py:Class(NAME=VALUE, ...)", without empty parentheses.
+[[nodiscard]] std::string own_class(const Options& settings);
+
 /// Whether these options select `own` for any parameter. The size of its payload is known only after the
 /// encoding, so it blocks the thread that enqueues the exchange.
 [[nodiscard]] bool uses_own_compressor(const CompressionOptions& options);

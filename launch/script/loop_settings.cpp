@@ -7,6 +7,7 @@
 
 #include "comm/compress/auto_choice.h"
 #include "comm/compress/compressor.h"
+#include "comm/compress/own.h"
 #include "comm/compress/patterns/normalised.h"
 #include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
@@ -152,7 +153,7 @@ nlohmann::json compression_plan(const Config& config) {
     if (settings(name).text("rounding") != "nearest") on_device.erase(name);
   }
   on_device["int2"] = {{"normalise", true}};
-  on_device["own"] = {{"class", names.contains("own") ? settings("own").text("class") : ""},
+  on_device["own"] = {{"class", names.contains("own") ? comm::own_class(settings("own")) : ""},
                       {"feedback", settings("own").boolean("feedback")}};
   const Options powersgd = settings("powersgd");
   on_device["powersgd"]["rank"] = powersgd.integer("rank");

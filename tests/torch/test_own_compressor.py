@@ -324,6 +324,55 @@ def test_first_call_names_the_fault_of_a_class(scripts):
         assert text in said
 
 
+def test_constructor_gets_its_arguments_on_every_route(scripts, project):
+    (scripts.path / "given.py").write_text(
+        """
+class Given:
+    def __init__(self, ratio, kernel="", **others):
+        print("created with", ratio, repr(kernel), others)
+    def compress(self, tensor):
+        return tensor, None
+    def decompress(self, payload, context):
+        return payload
+class Memory(Given):
+    def compensate(self, tensor, name):
+        return tensor
+class UsesMemory(Memory):
+    def compress(self, tensor, name):
+        return self.compensate(tensor, name), None
+"""
+    )
+    given = "ratio=1e-2", "kernel=a:b", "sizes=[1, 2]", "on=true"
+    arguments = [f"compress.own.args.{each}" for each in given]
+    created = "created with 0.01 'a:b' {'on': True, 'sizes': [1, 2]}"
+    scripts.write(DDP_SCRIPT, "[step() for _ in range(6)]")
+    assert created in scripts.run(*sets("compress.name=given.py:UsesMemory", *arguments), ranks=2)
+    assert "ratio=1e-2, sizes=[1, 2]) sends" in scripts.log
+    settings = "compress.name=given.py:Given", "compress.min_elements=1", *arguments
+    project.train(*settings, run="other", ranks=2)
+    assert created in project.log
+    for name, text in ("Given", "compress.own.args.NAME="), ("Memory", "would call compensate()"):
+        assert text in scripts.run(f"--set=compress.name=given.py:{name}", "train.py", status=2)
+
+
+def test_class_with_its_own_collective_gets_no_share_of_the_bytes(scripts):
+    (scripts.path / "summed.py").write_text(
+        """
+import torch.distributed as dist
+class Summed:
+    def compress(self, tensor):
+        dist.all_reduce(tensor)
+        return [], tensor / dist.get_world_size()
+    def decompress(self, payload, mean):
+        return mean
+"""
+    )
+    scripts.write(DDP_SCRIPT, "[step() for _ in range(6)]")
+    scripts.run("--set=compress.name=summed.py:Summed", ranks=3)
+    assert "its bytes are unknown" in scripts.log and "% of the bytes" not in scripts.log
+    assert not scripts.read("summary.json").get("compressed_share")
+
+
 def test_class_may_reuse_its_buffer_and_send_strided_tensors(scripts):
     scripts.write(DDP_SCRIPT, "[step() for _ in range(4)]", SAVE)
     scripts.run(*sets("compress.name=mine.py:Frugal"), ranks=2)

@@ -134,13 +134,17 @@ def test_all_ranks_of_a_model_decide_together(scripts, is_sharded):
     assert re.findall(r"^level (\w+)", scripts.log, re.M) == ["int8"] * 4
 
 
-@pytest.mark.parametrize("settings", [[], SINGLE_RANK_NODES], ids=["sharded", "replicas"])
-def test_compresses_fsdp_on_a_slow_link(scripts, settings):
-    scripts.write(FSDP.replace("else 8", "else 14"))
+@pytest.mark.parametrize(
+    "settings, coarsest", [([], "int4"), (SINGLE_RANK_NODES, "int2")], ids=["sharded", "replicas"]
+)
+def test_compresses_fsdp_on_a_slow_link(scripts, settings, coarsest):
+    scripts.write(FSDP.replace("else 8", "else 32"))
     exact = train(scripts, [], ranks=2)
-    weights = train(scripts, [*settings, AUTO, "debug.link=8Mbit,50us"], ranks=2)
-    assert selected(scripts.log)[-1] != "none" and not scripts.warnings()
-    assert 1e-6 < distance(weights, exact) < 1e-2
+    weights = train(scripts, [*settings, AUTO, "debug.link=2Mbit,50us"], ranks=2)
+    assert selected(scripts.log)[-1] == coarsest and not scripts.warnings()
+    named = train(scripts, [*settings, f"compress.name={coarsest}"], ranks=2)
+    # Only the rounding errors' realisation differs from that of the level itself.
+    assert 1e-6 < distance(weights, exact) < 1.5 * distance(named, exact)
 
 
 @pytest.mark.parametrize("is_sharded", [False, True], ids=["ddp", "replicas"])
@@ -236,3 +240,24 @@ def test_rules_wait_for_the_exact_steps(scripts):
     settings = AUTO, "compress.rules=[0.weight=int4]", "compress.exact_steps=6"
     scripts.run(*overrides(settings), "train.py", 6, ranks=2)
     torch.testing.assert_close(scripts.saved("weights", 2), exact)
+
+
+@pytest.mark.parametrize("update, passes", [("index % 3 == 2", 10), ("False", 4)])
+def test_exact_steps_count_optimizer_steps_if_there_are_any(scripts, update, passes):
+    loop = f"""
+    if not {update.replace("index", "2")}:
+        del optimizer
+    exact = []
+    for index in range(12):
+        x = torch.randn(16, 64)
+        (own,) = torch.autograd.grad(net(x).square().sum(), net[0].weight)
+        dist.all_reduce(own)
+        net.zero_grad()
+        model(x).square().sum().backward()
+        exact.append(net[0].weight.grad.allclose(own / 2, atol=1e-5))
+        if {update}:
+            optimizer.step()
+    assert exact == [index < {passes} for index in range(12)], exact
+    """
+    scripts.write(DDP_SCRIPT.replace("lr=0.5", "lr=1e-4"), loop)
+    scripts.run(*overrides(["compress.name=int4", "compress.exact_steps=4"]), ranks=2)

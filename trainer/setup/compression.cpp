@@ -6,6 +6,7 @@
 #include <string>
 
 #include "comm/compress/compressor.h"
+#include "comm/compress/own.h"
 #include "comm/compress/rules.h"
 #include "comm/exchange_settings.h"
 #include "core/error.h"
@@ -128,7 +129,7 @@ void save_start(StateWriter& shared, const std::string& compressor, const comm::
 
 std::string compression_text(const Config& config, const std::string& compressor) {
   const std::size_t rules = config.section("compress").texts("rules").size();
-  const std::string name = compressor == "own" ? config.part("compress", "own").text("class") : compressor;
+  const std::string name = compressor == "own" ? comm::own_class(config.part("compress", "own")) : compressor;
   if (rules == 0) return name;
   return name + " with " + std::to_string(rules) +
          (rules == 1 ? " override in compress.rules" : " overrides in compress.rules");

@@ -8,16 +8,19 @@ dimensions and shape of each part. An empty message stands for values with NaN o
 
 from __future__ import annotations
 
+import ast
 import contextlib
 import copy
+import functools
 import importlib.util
 import inspect
 import io
 import math
 import os
 import pickle
+import re
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -32,6 +35,9 @@ INTERFACE = (
     "compress(tensor) must return a payload, which is a tensor or a list of tensors, and a "
     "context; decompress(payload, context) must return a tensor like the original"
 )
+# The methods of GRACE's memories and communicators, which Lockstep never calls.
+IGNORED = "compensate", "send_receive", "async_send", "wait_receive"
+CONSTANTS = {"true": True, "false": False, "null": None}
 
 classes: dict[str, Any] = {}  # by the value of compress.own.class
 
@@ -40,19 +46,53 @@ class CompressorError(LockstepError):
     """A fault of the class. The stack of the script that has led to the call does not matter."""
 
 
+def _names_in(kind: type) -> set[str]:
+    """Returns the attributes that the methods of a class use."""
+    methods = (inspect.unwrap(each) for _, each in inspect.getmembers(kind, inspect.isroutine))
+    return {
+        name for each in methods if hasattr(each, "__code__") for name in each.__code__.co_names
+    }
+
+
 def register(compressor: Any, name: str = "") -> str:
     """Returns the value of compress.own.class that selects this class or object."""
     kind = compressor if isinstance(compressor, type) else type(compressor)
     for method in "compress", "decompress":
         if not callable(getattr(compressor, method, None)):
             raise LockstepError(f"the compressor {kind.__name__} has no {method}()", INTERFACE)
+    for method in IGNORED:
+        if callable(getattr(compressor, method, None)) and method not in _names_in(kind):
+            raise LockstepError(
+                f"nothing would call {method}() of the compressor {kind.__name__}",
+                "call it in compress(); for error feedback, set compress.own.feedback=true",
+            )
     name = name or kind.__name__
     while classes.setdefault(name, compressor) is not compressor:
         name += "+"
     return name
 
 
-def load(name: str) -> Any:
+def _value(text: str) -> Any:
+    with contextlib.suppress(ValueError, SyntaxError):
+        return ast.literal_eval(text)
+    return CONSTANTS.get(text, text)
+
+
+def load(text: str) -> Callable[[], Any]:
+    """Returns what creates an instance. comm::own_class() describes the text."""
+    name, *assignments = re.split(r"(?:\(|, )([\w.]+)=", text.removesuffix(")"))
+    arguments = dict(zip(assignments[::2], map(_value, assignments[1::2])))
+    given = _import(name)
+    create = given if isinstance(given, type) else lambda: copy.deepcopy(given)
+    try:
+        inspect.signature(create).bind(**arguments)
+    except TypeError as error:
+        hint = "pass the constructor's arguments as --set compress.own.args.NAME=VALUE"
+        raise LockstepError(f"the compressor {text} cannot be created: {error}", hint) from None
+    return functools.partial(create, **arguments)
+
+
+def _import(name: str) -> Any:
     """Returns the class that FILE.py:Class names, and imports the file at the first call. The file
     can import its neighbours, and the packages that contain it."""
     if name in classes:
@@ -133,8 +173,7 @@ class OwnCompressor:
 
     def _instance(self, name: str, device: torch.device) -> Any:
         if name not in self.instances:
-            given = load(self.name)
-            self.instances[name] = given() if isinstance(given, type) else copy.deepcopy(given)
+            self.instances[name] = load(self.name)()
         if name in self.saved:
             vars(self.instances[name]).update(_unpacked(self.saved.pop(name), device))
         return self.instances[name]

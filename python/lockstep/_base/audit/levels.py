@@ -224,7 +224,7 @@ def _harm(shares: Mapping[str, Share]) -> str:
     return f"{listing(shares)}: {harm}"
 
 
-def _optimizers() -> list[torch.optim.Optimizer]:
+def optimizers() -> list[torch.optim.Optimizer]:
     """Returns all optimizers. That is rare, so it is not worth following them all along."""
     return [each for each in gc.get_objects() if issubclass(type(each), torch.optim.Optimizer)]
 
@@ -238,7 +238,7 @@ def make_replicas_equal(
     """Collective. Gives all ranks the parameters, gradients and optimizer state of the first one
     with the most `steps`. Under join(), the others may be out of date."""
     found = {**parameters, **{f"{name} gradient": each for name, each in gradients.items()}}
-    for optimizer in _optimizers():
+    for optimizer in optimizers():
         for name, each in parameters.items():
             state = vars(optimizer).get("state", {}).get(each, {})
             found.update({f"{name} {key}": value for key, value in state.items()})

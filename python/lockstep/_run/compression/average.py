@@ -17,7 +17,7 @@ import torch
 import torch.distributed as dist
 
 from ..._base.audit.audit import Audit
-from ..._base.audit.levels import Levels, make_replicas_equal
+from ..._base.audit.levels import Levels, make_replicas_equal, optimizers
 from ..._base.audit.sampling import sum_with
 from ..._base.auto_compression import Choice
 from ..._base.exchange import Exchange
@@ -92,6 +92,7 @@ class Average:
         self.sizes: dict[str, int] = {}  # the bytes of its tensors
         self.exact_bytes = 0  # the size of the reduce-scatters that would have done its work
         self.is_new = True
+        self.counted: int | None = None  # the optimizer steps before the last exact pass
         self.reported = 0.0  # the share of the bytes in the log
         self._check_shared_memory()
         self._update()
@@ -229,15 +230,16 @@ class Average:
             self.audit.after(gradients, 1 / self.ranks.size)
             self.exact_bytes += 2 * sum(self.sizes.values())
 
-    def end_step(self, parameters: Tensors, gradients: Tensors, counts: bool = True) -> bool:
+    def end_step(self, parameters: Tensors, gradients: Tensors) -> bool:
         """Collective. Returns whether `plan` has changed, in which case there is no exchange. If
-        the audit fails, it makes replicas with `gradients` equal. See Levels for `counts`."""
+        the audit fails, it makes replicas with `gradients` equal."""
         stored, before = self.context.stored, self.plan
         if self.is_new:
             self.is_new = False
             self._release_abandoned()
         self.steps += 1
-        if self.levels.end_step(parameters, counts) and self.audit.failure and gradients:
+        has_changed = self.levels.end_step(parameters, self._begins_step())
+        if has_changed and self.audit.failure and gradients:
             make_replicas_equal(self.group, parameters, gradients, self.context.directory.step)
         if self.awaits_state:  # under join(), a rank may make no step
             self.awaits_state = not any(self.group.allgather_object(stored.optimizer is not None))
@@ -254,6 +256,15 @@ class Average:
         elif self.steps == self.plan.fill_steps + MEASURED_STEPS:
             self.report()
         return self.plan != before
+
+    def _begins_step(self) -> bool:
+        """Collective. Returns whether this pass counts as one of compress.exact_steps. Accumulating
+        passes do not, unless the script updates its weights without an optimizer."""
+        if not (self.levels.exact_steps and self.levels.feeds_optimizer):
+            return True
+        own = self.context.directory.step if self.context.directory.step or optimizers() else -1
+        before, self.counted = self.counted, max(self.deciders.allgather_object(own))
+        return self.counted != before or self.counted < 0
 
     def _release_abandoned(self) -> None:
         """Collective. Releases the earlier models of this group that all its ranks have dropped.
@@ -282,11 +293,15 @@ class Average:
         sent = self.ranks.sent + (
             exchange.bytes_sent() if isinstance(exchange, LibraryExchange) else 0
         )
-        return sent / exact if exact else 0
+        return sent / exact if exact and self.ranks.is_counted else 0
 
     def report(self) -> None:
         """Prints the share of the bytes, unless an earlier line still holds."""
         share, ranks = self.share(), self.ranks
+        if not ranks.is_counted:
+            self.context.note_once(
+                "the compressor runs collectives itself, so its bytes are unknown"
+            )
         if not (share and self.plan.label) or math.isclose(share, self.reported, rel_tol=0.1):
             return
         self.reported = share

@@ -10,6 +10,7 @@ import torch
 import torch.distributed as dist
 
 from ..._base.own_compressor import OwnCompressor
+from ..._base.torch_private import collective_count
 from .codecs import Codec, Tensors
 from .encoding import Padded
 from .ranks import Ranks
@@ -49,6 +50,12 @@ class OwnCodec(Codec):
         )
         return [rows[place, : sizes[place]] for place in places]
 
+    def _collectives(self) -> int:
+        try:
+            return collective_count(self.ranks.group)
+        except RuntimeError:  # not every backend counts them
+            return 0
+
     def _average(self, values: Padded) -> torch.Tensor:
         self.pending = values.flat().float()
         for residual in self.state:
@@ -57,7 +64,10 @@ class OwnCodec(Codec):
         seed = zlib.crc32(
             f"{torch.initial_seed()} {dist.get_rank()} {self.steps} {self.key()}".encode()
         )
-        messages = self._all_gather(self.compressor.encode(self._views(self.pending), seed))
+        before = self._collectives()
+        message = self.compressor.encode(self._views(self.pending), seed)
+        self.ranks.is_counted &= self._collectives() == before
+        messages = self._all_gather(message)
         mean = torch.empty_like(self.pending)
         self.compressor.decode(messages, self.ranks.rank, list(self._views(mean).values()))
         values.assign(mean)

@@ -30,6 +30,7 @@ class Ranks:
         # This is `size`, unless the ranks fill several nodes equally and in order.
         self.per_node = per_node if per_node > 1 else self.size
         self.sent = self.sent_off_node = 0.0  # bytes; the latter only with two stages
+        self.is_counted = True  # false if an own compressor runs collectives itself
         self.connected: set[range] = set()
 
     def stages(self) -> list[range]:

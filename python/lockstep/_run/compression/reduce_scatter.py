@@ -60,7 +60,6 @@ class ReduceScatter:
         self.records: list[Any] = []  # those of the next call
         self.pending = False
         self.stream: Any = None  # FSDP's, on a GPU
-        self.step = -1  # of the last pass; only the first pass of a step counts as an exact step
 
     @functools.cached_property
     def names(self) -> dict[int, str]:
@@ -128,9 +127,9 @@ class ReduceScatter:
         if self.stream is not None and self.average.audit.sample is not None:
             torch.cuda.current_stream(self.stream.device).wait_stream(self.stream)
         if self.pending:
-            self.pending, before, self.step = False, self.step, self.context.directory.step
+            self.pending = False
             parameters = {
                 name: private.fsdp_parameter(each) for name, each in self.parameters.items()
             }
             trained = {name: each for name, each in parameters.items() if each.requires_grad}
-            self.average.end_step(trained, {}, counts=before != self.step)
+            self.average.end_step(trained, {})

@@ -225,7 +225,7 @@ class Script:
     def load_compressor(self, name: str) -> None:
         """Imports FILE.py:Class, whose file counts as a local module wherever it is."""
         with self._in_directory():
-            self.local.roots.append(os.path.dirname(os.path.abspath(name.rpartition(":")[0])))
+            self.local.roots.append(os.path.dirname(os.path.abspath(name.rpartition(".py:")[0])))
             own_compressor.load(name)
         compressor_server.install()
 
