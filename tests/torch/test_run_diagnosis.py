@@ -343,7 +343,7 @@ def test_a_failure_on_one_rank_ends_only_the_diagnosis(scripts):
     scripts.run(ranks=2)
     assert verdict(scripts) == ("unknown", None) and scripts.read("summary.json")["steps"] == 20
     assert scripts.warnings() == [
-        "lockstep: warning: the diagnosis has failed on rank 1: RuntimeError('not loaded')"
+        "lockstep: warning: the verdict has failed on rank 1: RuntimeError('not loaded')"
     ]
 
 

@@ -212,6 +212,6 @@ class Monitor(Observer):
         if failure and not self.has_warned:
             self.has_warned = True
             self.directory.print(
-                f"warning: the diagnosis has failed on rank {self.directory.rank}: {failure}"
+                f"warning: the verdict has failed on rank {self.directory.rank}: {failure}"
             )
         return fields
