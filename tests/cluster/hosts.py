@@ -3,6 +3,7 @@
 
     tests/cluster/slow_link.sh --ranks-per-host 2 --mbit 0 -- tests/cluster/hosts.py LOCKSTEP
 
+LOCKSTEP is the program, or a wheel that an ordinary user installs.
 Without a case, it runs all but `faults`, which takes its number of draws from LOCKSTEP_DRAWS (20).
 """
 

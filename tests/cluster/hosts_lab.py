@@ -6,6 +6,7 @@ import os
 import shlex
 import shutil
 import signal
+import site
 import subprocess
 import sys
 import tempfile
@@ -31,7 +32,8 @@ def wait_until(condition, what):
 
 class Lab:
     def __init__(self, program, *files):
-        self.program = Path(program).absolute()
+        """`program` may also be a wheel among those of its dependencies, which needs root."""
+        self.program, self.python, self.as_user = Path(program).absolute(), sys.executable, []
         self.root = Path(tempfile.mkdtemp(prefix="hosts-"))
         self.work = self.root / "work"
         self.work.mkdir()
@@ -45,15 +47,40 @@ class Lab:
             name: value for name, value in os.environ.items() if not name.startswith("OMPI_")
         }
         self.environment["OMP_NUM_THREADS"] = "1"
+        if self.program.suffix == ".whl":
+            self.install_wheel()
         if (package := self.program.parent / "share/lockstep/python").exists():
             self.environment["PYTHONPATH"] = os.pathsep.join(
                 filter(None, [str(package), os.environ.get("PYTHONPATH")])
             )
 
+    def install_wheel(self):
+        """Hides the system's MPI on the hosts. An ordinary user installs, and runs all jobs."""
+        system = [*Path("/usr/bin").glob("mpi*"), *Path("/usr/lib").glob("*/libmpi*")]
+        for host, file in itertools.product(HOSTS, {each.resolve() for each in system}):
+            assert on(host, f"mount --bind /dev/null {file}").wait() == 0
+        venv = self.root / "venv"
+        wheels = [shutil.copy(each, self.root) for each in self.program.parent.glob("*.whl")]
+        self.program, self.python = venv / "bin/lockstep", str(venv / "bin/python3")
+        self.as_user = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
+        self.environment.update(HOME=str(self.root), PATH=f"{venv}/bin:{os.environ['PATH']}")
+        subprocess.run(["chown", "-R", "65534:65534", self.root], check=True)
+        # This interpreter may be in root's home directory.
+        python = (
+            shutil.which(f"python3.{sys.version_info.minor}", path="/usr/bin") or sys.executable
+        )
+        for command in (
+            [python, "-m", "venv", venv],
+            [self.python, "-m", "pip", "install", "-q", "--no-index", *wheels],
+        ):
+            subprocess.run([*self.as_user, *command], check=True, env=self.environment)
+        packages = next(venv.glob("lib/python3*/site-packages"))
+        (packages / "outer.pth").write_text("\n".join(site.getsitepackages()))  # for PyTorch
+
     def commands(self, way, node, per_host, port, launcher=()):
         """Returns the words before the options of `lockstep run`, for each process of a host."""
         meeting = ["--nnodes=2", f"--node-rank={node}", "--master-addr=n1", f"--master-port={port}"]
-        torchrun = [sys.executable, "-m", "torch.distributed.run", f"--nproc-per-node={per_host}"]
+        torchrun = [self.python, "-m", "torch.distributed.run", f"--nproc-per-node={per_host}"]
         run = [str(self.program), "run"]
         if way == "platform":
             common = ["env", f"WORLD_SIZE={2 * per_host}", "MASTER_ADDR=n1", f"MASTER_PORT={port}"]
@@ -76,7 +103,8 @@ class Lab:
         job = Job(port)
         for node in nodes:
             for words in self.commands(way, node, per_host, port, launcher):
-                command = f"cd {self.work} && exec {shlex.join([*words, *map(str, arguments)])}"
+                joined = shlex.join([*self.as_user, *words, *map(str, arguments)])
+                command = f"cd {self.work} && exec {joined}"
                 log = self.root / f"log-{next(ports)}"
                 with log.open("w") as output:
                     options = dict(stdout=output, stderr=output, env=self.environment)

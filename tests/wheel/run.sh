@@ -6,13 +6,14 @@
 #   checks   `lockstep check` of a model file and of a script with MPICH, whose shared memory the check's sandbox must allow
 #   basic    the tests of tests/torch that are marked `basic`, with pip's Open MPI and with MPICH. ./test.sh has Debian's Open MPI
 #   slurm    two-node jobs on the Slurm of tests/cluster/slurm.sh, with each MPI library
+#   hosts    scripts on two emulated hosts without a system MPI, as an ordinary user, compared with torchrun
 #   bare     installs and trains as an ordinary user in Debian 12 and 13 systems that have only Python
 #
 # For the CUDA wheel, `own` and `bare` check more, and `gpu_scripts` runs the scripts of tests/torch/gpu on the simulated GPU.
 set -euo pipefail
 wheel=$(realpath "${1:?give the wheel}")
 shift
-[ $# -gt 0 ] || set -- own checks basic slurm bare
+[ $# -gt 0 ] || set -- own checks basic slurm hosts bare
 cd "$(dirname "$0")/../.."
 source cmake/mpi_environment.sh
 work=$(mktemp -d)
@@ -45,6 +46,11 @@ try_basic() {
 try_gpu_scripts() { tests/torch/gpu/run.sh -p no:cacheprovider test_gpu_{scripts,compression}.py; }
 
 try_slurm() { tests/cluster/slurm.sh --nodes 2 -- "$PWD/tests/wheel/on_slurm.sh" "$work"; }
+
+try_hosts() {
+  pip download -q -d "$work/wheels" "$wheel" # the hosts reach no index
+  tests/cluster/slow_link.sh --ranks-per-host 2 --mbit 0 -- tests/cluster/hosts.py "$work"/wheels/lockstep-*.whl parity frameworks
+}
 
 try_bare() { for suite in bookworm trixie; do tests/wheel/bare_system.sh "$wheel" $suite; done; }
 
