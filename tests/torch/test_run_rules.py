@@ -274,7 +274,7 @@ def test_rank_that_evaluates_while_the_others_poll_a_file_does_not_hang(scripts)
     )
     scripts.run(*overrides(["sync.name=local_sgd", "sync.period=3"]), ranks=2)
     (warning,) = scripts.warnings()
-    assert "waited in vain" in warning
+    assert "timed out" in warning
 
 
 @pytest.mark.basic

@@ -135,7 +135,7 @@ def check(scripts, rule, draws, prelude=""):
         }
     assert not wrong, f"{rule}\n{wrong}\n{log}"
     assert min(map(worst_class_accuracy, saved.values())) > 0.9
-    assert "not synchronised" not in log and "waited in vain" not in log, log
+    assert "not synchronised" not in log and "timed out" not in log, log
     return outcomes
 
 
@@ -156,7 +156,7 @@ def test_the_draws_cover_every_behaviour():
 
 SWITCHES = """
 import contextlib
-from lockstep._base.relaxed import checks, local_steps, meetings, optimizers
+from lockstep._base.relaxed import checks, local_steps, optimizers, synchroniser
 
 def fix(owner, name, value):
     setattr(owner, name, property(lambda self: value, lambda self, new: None))
@@ -181,7 +181,7 @@ CHECKS = {
         dict(behaviours=["ema_swap"]),
     ),
     "replaced_on_some": (
-        "meetings.would_spoil_edits = lambda _: False",
+        "synchroniser.would_spoil_edits = lambda _: False",
         dict(behaviours=["ema_swap_on_rank_0"]),
     ),
     "optimizer_is_local": ("fix(checks.Checks, 'communicating', '')", dict(optimizer="divided")),

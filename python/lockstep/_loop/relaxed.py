@@ -98,7 +98,7 @@ def _barrier_of(group: Group) -> OptionalBarrier:
     """Collective at the first call. Returns the barrier that the group's optimizers share."""
     connection = _subgroup(group, list(range(group.place.size)), NO_DEADLINE)
     barrier = OptionalBarrier(connection, functools.partial(_position, group))
-    group.before_barrier.append(functools.partial(rules().serve, barrier, math.inf))
+    group.before_barrier.append(functools.partial(rules().join_averages, barrier, math.inf))
     group.before_close += [group.before_barrier[-1], barrier.close]
     return barrier
 

@@ -5,6 +5,6 @@ Every *period*, an *outer step* applies the groups' mean *delta* to the *anchor*
 after the previous outer step, and all groups continue from the result. trainer/sync/ has the same
 rules for `lockstep train`, with their papers.
 
-Groups communicate only in a *meeting*, which takes place if all ranks reach it. states.py has the
+Groups communicate only at a *synchronisation point*, if all ranks reach it. states.py has the
 states of a rule, local_steps.py the events, and checks.py what the rule assumes about a script.
 """

@@ -21,10 +21,10 @@ from typing import Any, NamedTuple
 from ..group import ROUND, Group
 from ..library import LockstepError
 
-IDLE = "idle"  # the offer of a rank that waits only in case another one needs it
+IDLE = "idle"  # the payload of a rank that waits only in case another one needs it
 PARTIAL = "~"  # begins the name of a counter that only some ranks have
 # The time between two reports of a rank that is not at the barrier. A report in flight delays the
-# next meeting by several latencies, so they are frequent only once a rank has waited for one.
+# next barrier by several latencies, so they are frequent only once a rank has waited for one.
 INTERVAL_S, SHORT_INTERVAL_S = 1.0, 0.1
 # Other ranks may wait for rank 0 without a collective, such as for a message. Only a timeout
 # resolves that.
@@ -36,7 +36,7 @@ TIMEOUT_OF_OTHERS_S = 1800.0
 class Report(NamedTuple):
     """The state of one rank in one round."""
 
-    offer: Any  # None unless the rank waits; True in place of a long one until all wait
+    payload: Any  # None unless the rank waits; True in place of a long one until all wait
     position: Mapping[str, int]
     has_ended: bool
     waited_s: float  # since any rank has last advanced
@@ -50,7 +50,7 @@ def _is_behind(report: Report, furthest: Mapping[str, int]) -> bool:
 
 def _longest_call(reports: list[Report]) -> tuple[float, float]:
     """Returns the wait and the timeout of the rank that needs the others most urgently."""
-    calls = [(each.waited_s, each.timeout_s) for each in reports if each.offer not in (None, IDLE)]
+    calls = [(e.waited_s, e.timeout_s) for e in reports if e.payload not in (None, IDLE)]
     return max(calls, key=lambda call: call[0] - call[1], default=(0, 0))
 
 
@@ -65,7 +65,7 @@ class OptionalBarrier:
         """
         self.connection = connection
         self.position = position
-        self.offer: Any = None
+        self.payload: Any = None
         self.interval_s = INTERVAL_S
         self.timeout_s = self.advanced_at = 0.0
         self.positions: object = None  # those of all ranks in the last round
@@ -91,16 +91,16 @@ class OptionalBarrier:
             if has_turn:
                 self.lock.release()
 
-    def wait(self, offer: Any, timeout_s: float = 0) -> list[Any] | None:
-        """Returns the offers of all ranks, or None if a rank does not come. `offer` is not None."""
+    def wait(self, payload: Any, timeout_s: float = 0) -> list[Any] | None:
+        """Returns all ranks' payloads, which are not None, or None if a rank does not come."""
         if self.connection.place.size == 1:
-            return [offer]
+            return [payload]
         if self.has_ended:
             return None
         self.advanced_at = time.monotonic()
         is_first = self.connection.place.rank == 0
         self.timeout_s = timeout_s or (TIMEOUT_S if is_first else TIMEOUT_OF_OTHERS_S)
-        self.offer = offer
+        self.payload = payload
         self.wake.set()
         answer = None if self.failure else self.answers.get()
         if self.failure:
@@ -121,7 +121,7 @@ class OptionalBarrier:
     def _run(self) -> None:
         try:
             while self._round():
-                if self.offer is None and not self.has_ended:
+                if self.payload is None and not self.has_ended:
                     self.wake.wait(self.interval_s)
                 self.wake.clear()
         except LockstepError as error:
@@ -131,23 +131,24 @@ class OptionalBarrier:
     def _round(self) -> bool:
         """Collective. Answers the waiting ranks if it can, and returns False once all have
         ended."""
-        offer, has_ended = self.offer, self.has_ended
-        position = {} if offer is None else self.position()
+        payload, has_ended = self.payload, self.has_ended
+        position = {} if payload is None else self.position()
         shared = sorted(each for each in position.items() if not each[0].startswith(PARTIAL))
         self.wanted.clear()
         # The library compares the tags of a call. So the usual round costs one latency.
-        tag = f"{ROUND} {has_ended} {offer is None} {zlib.crc32(repr((offer, shared)).encode())}"
+        digest = zlib.crc32(repr((payload, shared)).encode())
+        tag = f"{ROUND} {has_ended} {payload is None} {digest}"
         ranks = self.connection.place.size
         if self.connection.attempt("barrier", tag.encode()):
-            if offer is not None:
-                self._release([offer] * ranks)
+            if payload is not None:
+                self._release([payload] * ranks)
             return not has_ended
-        counts = array("i", [offer is not None, has_ended])
+        counts = array("i", [payload is not None, has_ended])
         self.connection.allreduce_counts(counts, "a round of the synchronisation rule")
         waiting, ended = counts
         if waiting:
-            shown = offer if waiting == ranks or offer in (None, IDLE) else True
-            waited_s = 0 if offer is None else time.monotonic() - self.advanced_at
+            shown = payload if waiting == ranks or payload in (None, IDLE) else True
+            waited_s = 0 if payload is None else time.monotonic() - self.advanced_at
             own = Report(shown, self.position(), has_ended, waited_s, self.timeout_s)
             reports = self.connection.allgather_object(own)
             if (positions := [each.position for each in reports]) != self.positions:
@@ -160,21 +161,21 @@ class OptionalBarrier:
         furthest: collections.Counter[str] = collections.Counter()
         for each in reports:
             furthest |= collections.Counter(each.position)
-        are_behind = [_is_behind(each, furthest) for each in reports if each.offer is not None]
+        are_behind = [_is_behind(each, furthest) for each in reports if each.payload is not None]
         if are_behind == [False] * len(reports):
-            self._release([each.offer for each in reports])
+            self._release([each.payload for each in reports])
             return
         if any(are_behind):
             self.interval_s = SHORT_INTERVAL_S
         longest_s, timeout_s = _longest_call(reports)
         self.has_timed_out |= longest_s > timeout_s
         is_overdue = longest_s > timeout_s or own.waited_s > own.timeout_s
-        if own.offer is None:
+        if own.payload is None:
             if longest_s > INTERVAL_S / 2:
                 self.wanted.set()
         elif is_overdue or _is_behind(own, furthest) or any(each.has_ended for each in reports):
             self._release(None)
 
     def _release(self, answer: list[Any] | None) -> None:
-        self.offer = None
+        self.payload = None
         self.answers.put(answer)

@@ -1,5 +1,5 @@
 """Checks what a rule assumes about a script, on *fingerprints*: a few values of each parameter,
-which stay on its device until the next meeting.
+which stay on its device until the next synchronisation point.
 
 1. A step starts from the parameter. An optimizer that returns to the weights from before a
    synchronisation has a copy that optimizers.py has not found.
@@ -112,7 +112,7 @@ class Checks:
             del self.unstepped[name]
 
     def is_edited(self) -> bool:
-        """Returns whether the script has changed the weights since the last step or meeting."""
+        """Returns whether the script has changed the weights since the last step or average."""
         return bool((self.fingerprint() - self.seen).abs().gt(0).any())
 
     def watch(self, parameters: Mapping[str, torch.Tensor]) -> None:

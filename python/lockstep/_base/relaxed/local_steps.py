@@ -1,4 +1,4 @@
-"""Turns the backward passes, steps and reads of a script into meetings of its groups.
+"""Turns the backward passes, steps and reads of a script into synchronisation points.
 
 Equal weights in an evaluation give all ranks the same metrics, and so the same decisions about
 early stopping and the learning rate. Equal weights in a save give the file the work of all groups.
@@ -19,9 +19,9 @@ from torch.optim import Optimizer
 from .. import torch_private
 from ..drift import next_check
 from ..stepping import Cycle
-from .meetings import Meetings, without_autograd
 from .optimizers import Held, copies_in, is_from_torch
 from .states import Event, Reason, State
+from .synchroniser import Synchroniser, without_autograd
 
 # A module with a smaller share of the trained values is not the model, but a layer such as a frozen
 # batch norm, which a script may put into evaluation mode in every step.
@@ -43,7 +43,7 @@ def _parameters(module: nn.Module) -> dict[int, Any]:
     return found
 
 
-class LocalSteps(Meetings):
+class LocalSteps(Synchroniser):
     """Applies a rule to the parameters of a script's optimizers. It runs on the training thread."""
 
     def __post_init__(self) -> None:
@@ -73,7 +73,7 @@ class LocalSteps(Meetings):
         is_due = self.passes >= due
         if is_due:
             self.audits = first, first + next_check(self.passes - first, LONGEST_AUDIT_INTERVAL)
-            self.meet(Reason.AUDIT)
+            self.synchronise(Reason.AUDIT)
         watches_all = is_due and self.passes >= self.passes_at_step + MANY_PASSES
         watched = (each for each in parameters if watches_all or id(each) not in self.outer.entries)
         self.checks.watch({self.optimizers.names[e]: e for e in watched if e.requires_grad})
@@ -150,9 +150,9 @@ class LocalSteps(Meetings):
         self._count(optimizer)
         if self.cycle.ends_with(optimizer):
             if self.is_local and max(self.steps_in_period, 1) >= self.rule.period:
-                self.meet(Reason.PERIOD)
+                self.synchronise(Reason.PERIOD)
             elif self.state is not State.APART:
-                self.meet(Reason.STEP)
+                self.synchronise(Reason.STEP)
         self.position = self.barrier.position() if self.stepping else None
 
     def _count(self, optimizer: Optimizer) -> None:
@@ -183,7 +183,7 @@ class LocalSteps(Meetings):
         if not self.may_differ():
             self.steps_apart = 0
         elif not (self.barrier.has_timed_out or self.refused_at == self.place()):
-            self.meet(Reason.READ)
+            self.synchronise(Reason.READ)
 
     def before_first_read(self, module: nn.Module, call: object) -> None:
         """Like before_read(), for a call that is a save only if it is new and follows a step."""

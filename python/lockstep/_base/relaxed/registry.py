@@ -117,24 +117,24 @@ class Rules:
             may_differ = each.may_differ()
             each.transition(Event.STOP)
             if may_differ:
-                each.meet(Reason.READ)
+                each.synchronise(Reason.READ)
 
-    def serve(self, barrier: OptionalBarrier, timeout_s: float, once: bool = False) -> None:
-        """Attends the meetings that other ranks call, until they too have come to wait.
+    def join_averages(self, barrier: OptionalBarrier, timeout_s: float, once: bool = False) -> None:
+        """Takes part in the synchronisations that other ranks request, until all ranks wait.
 
         A rank calls it before it blocks, because rank 0 may be about to save.
         """
         own = {each.label: each for each in self if each.uses(barrier)}
         with barrier.turn() as has_turn:
             while has_turn and (once or any(each.may_differ() for each in own.values())):
-                offers = None if barrier.has_timed_out else barrier.wait(IDLE, timeout_s)
-                if offers is None:
+                statuses = None if barrier.has_timed_out else barrier.wait(IDLE, timeout_s)
+                if statuses is None:
                     for each in own.values():
                         each.miss()
                     return
-                called = next((each.label for each in offers if each != IDLE), None)
+                called = next((each.label for each in statuses if each != IDLE), None)
                 if called in own:
-                    own[called].attend(Reason.READ)
+                    own[called].participate(Reason.READ)
                 if once or called not in own:
                     return
 

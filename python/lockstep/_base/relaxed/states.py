@@ -35,7 +35,7 @@ TRANSITIONS = {
 
 
 class Reason(Enum):
-    """Why a rank comes to a meeting."""
+    """Why a rank requests a synchronisation."""
 
     PERIOD = auto()  # its period is over
     STEP = auto()  # its state requires equal replicas after every step

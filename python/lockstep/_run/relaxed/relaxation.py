@@ -216,21 +216,21 @@ class Relaxation:
         is_barrier = name.endswith("barrier")
         # Another rank may have to receive a message of this one before it can come.
         if is_barrier or not (self.groups.has_messages or self.steps.is_routine(call_site())):
-            rules().serve(self.barrier, links.timeout_s)
+            rules().join_averages(self.barrier, links.timeout_s)
 
     def _sleep(self, seconds: float) -> object:
-        """Attends a meeting during time.sleep(), with which a rank may poll for rank 0's file."""
+        """Joins an average during time.sleep(), with which a rank may poll for rank 0's file."""
         if seconds <= 0 or not is_script_thread() or self._links() is None:
             return patches.UNKNOWN
         end = monotonic() + seconds
         if self.barrier.wanted.wait(seconds):
-            rules().serve(self.barrier, timeout_s=0, once=True)
+            rules().join_averages(self.barrier, timeout_s=0, once=True)
         sleep(max(end - monotonic(), 0))
         return None
 
     def close(self) -> None:
-        """Collective, after the script. Serves the saves of the ranks that are still running."""
-        rules().serve(self.barrier, timeout_s=math.inf)
+        """Collective, after the script. Takes part in the saves of the ranks that still run."""
+        rules().join_averages(self.barrier, timeout_s=math.inf)
         self.barrier.close()
 
     def _broadcast_within(

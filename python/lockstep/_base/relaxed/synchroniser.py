@@ -1,5 +1,5 @@
-"""Holds the meetings of a rule: the ranks compare their findings, and then make an outer step,
-average the replicas, or fall back to DDP. All ranks decide from the same offers."""
+"""At a synchronisation point, the ranks compare their findings, and then make an outer step,
+average the replicas, or fall back to DDP. All ranks decide from the same statuses."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ FREQUENT_AVERAGES = 16
 STILL_POSSIBLE = "to send less, set compress.name without a rule"
 
 
-class Offer(NamedTuple):
-    """What a rank brings to a meeting."""
+class Status(NamedTuple):
+    """What a rank sends to the others at a synchronisation point."""
 
     label: str
     reason: Reason
@@ -47,7 +47,7 @@ def without_autograd() -> Iterator[None]:
 
 
 @dataclass(eq=False)
-class Meetings:
+class Synchroniser:
     """The part of a rule on which all ranks agree."""
 
     rule: Rule
@@ -95,29 +95,29 @@ class Meetings:
     def uses(self, barrier: OptionalBarrier) -> bool:
         return barrier is self.barrier and self.links.is_open()
 
-    def meet(self, reason: Reason) -> None:
-        """Holds a meeting if all ranks come. It does nothing if a signal has interrupted one."""
+    def synchronise(self, reason: Reason) -> None:
+        """Synchronises if all ranks come. It does nothing if a signal has interrupted it."""
         with self.barrier.turn() as has_turn:
             if has_turn and self.links.is_open():
-                self.attend(reason)
+                self.participate(reason)
 
     @without_autograd()
-    def attend(self, reason: Reason) -> None:
-        """Like meet(), for a caller that has the barrier's turn."""
+    def participate(self, reason: Reason) -> None:
+        """Like synchronise(), for a caller that has the barrier's turn."""
         began = time.monotonic()
         survey = self.optimizers.survey({key: e.anchor for key, e in self.outer.entries.items()})
         self.outer.always_averages_state |= survey.has_earlier_weights and reason is Reason.PERIOD
-        own = self._offer(reason, survey)
+        own = self._status(reason, survey)
         timeout_s = 0 if reason is Reason.READ else self.links.timeout_s
-        offers = self.barrier.wait(own, timeout_s)
-        if offers is not None and IDLE in offers:  # those ranks now know that they are needed
-            offers = self.barrier.wait(own, timeout_s)
+        statuses = self.barrier.wait(own, timeout_s)
+        if statuses is not None and IDLE in statuses:  # those ranks now know that they are needed
+            statuses = self.barrier.wait(own, timeout_s)
         checks, before = self.checks, self.checks.fingerprint()  # a fallback replaces the checks
-        if offers is None or not self._are_in_step(offers):
+        if statuses is None or not self._are_in_step(statuses):
             self.miss()
             if reason is Reason.READ:
                 self.steps_missed = self.steps_apart
-        elif self._decide(offers, survey):
+        elif self._decide(statuses, survey):
             self.links.share_buffers()
             checks.after_synchronisation(before)
             self.transition(Event.SYNCHRONISED)
@@ -129,10 +129,10 @@ class Meetings:
         if reason is Reason.PERIOD:
             self.outer_s += time.monotonic() - began
 
-    def _offer(self, reason: Reason, survey: Survey) -> Offer:
+    def _status(self, reason: Reason, survey: Survey) -> Status:
         follows_step = reason in (Reason.PERIOD, Reason.STEP)
         findings = self.checks.findings(reason is not Reason.READ, follows_step)
-        return Offer(
+        return Status(
             label=self.label,
             reason=reason,
             has_stepped=self.passes == self.passes_at_step,
@@ -144,13 +144,13 @@ class Meetings:
             averages_state=self.outer.is_state_due(self.compresses, len(survey.state)),
         )
 
-    def _are_in_step(self, offers: list[Any]) -> bool:
+    def _are_in_step(self, statuses: list[Any]) -> bool:
         """Returns whether all ranks have come for this rule, and each group after the same step."""
         members = self.links.members
-        return IDLE not in offers and all(
+        return IDLE not in statuses and all(
             each.label == self.label
-            and each.has_stepped == offers[rank - rank % members].has_stepped
-            for rank, each in enumerate(offers)
+            and each.has_stepped == statuses[rank - rank % members].has_stepped
+            for rank, each in enumerate(statuses)
         )
 
     def place(self) -> object:
@@ -164,14 +164,14 @@ class Meetings:
             self.checks.seen = self.checks.fingerprint()  # only this rank has changed its weights
         if self.barrier.has_timed_out:
             self.warn(
-                "a rank has waited in vain for the others, so from now on each group evaluates "
+                "a rank has timed out waiting for the others, so from now on each group evaluates "
                 "and saves its own replica; call barrier() after work that only some ranks do"
             )
 
-    def _decide(self, offers: list[Offer], survey: Survey) -> bool:
-        """Collective. Acts on the offers, and returns whether the replicas are now equal."""
-        reasons = {each.reason for each in offers}
-        findings = [each.findings for each in offers]
+    def _decide(self, statuses: list[Status], survey: Survey) -> bool:
+        """Collective. Acts on the statuses, and returns whether the replicas are now equal."""
+        reasons = {each.reason for each in statuses}
+        findings = [each.findings for each in statuses]
         if would_spoil_edits(findings) and Reason.AUDIT not in reasons:
             self.warn(
                 "each group keeps its own replica while the script has pruned the weights, or has "
@@ -184,10 +184,10 @@ class Meetings:
             self.steps_in_period = 0
             self.warn(f"training continues as synchronous DDP {self.violation}; {STILL_POSSIBLE}")
             self._average(survey)
-        elif Reason.AUDIT in reasons or not all(each.may_differ for each in offers):
+        elif Reason.AUDIT in reasons or not all(each.may_differ for each in statuses):
             return False
         elif Reason.PERIOD in reasons:
-            self._end_period(offers, survey)
+            self._end_period(statuses, survey)
         elif not self._average(survey) and reasons == {Reason.STEP}:
             self.transition(Event.STAYED_EQUAL)
             if self.state is State.SYNCHRONOUS:
@@ -201,12 +201,12 @@ class Meetings:
             violations.append(copying(self.barrier.wait(self.checks.hashes) or [{}]))
         return next(filter(None, violations), "")
 
-    def _end_period(self, offers: list[Offer], survey: Survey) -> None:
+    def _end_period(self, statuses: list[Status], survey: Survey) -> None:
         # A parameter without a step since the last synchronisation may belong to a finished model.
-        pending = set().union(*(each.pending for each in offers))
-        names = [name for name in _common([each.followed for each in offers]) if name in pending]
+        pending = set().union(*(each.pending for each in statuses))
+        names = [name for name in _common([each.followed for each in statuses]) if name in pending]
         with survey.moving_masters():
-            if any(each.findings.has_jumped for each in offers):
+            if any(each.findings.has_jumped for each in statuses):
                 self.outer.restart(self.links, names)
                 self.checks.has_jumped = self.checks.has_jumped & False
                 if self.rule.momentum:
@@ -215,8 +215,8 @@ class Meetings:
                     )
             else:
                 self.outer.step(self.links, names)
-        state = {name: survey.state[name] for name in _common([each.state for each in offers])}
-        self.outer.update_state(self.links, state, any(each.averages_state for each in offers))
+        state = {name: survey.state[name] for name in _common([each.state for each in statuses])}
+        self.outer.update_state(self.links, state, any(each.averages_state for each in statuses))
         for each in list(self.optimizers.known):
             self.optimizers.known[each] = False
         self.outer_steps += 1
