@@ -3,6 +3,8 @@ values itself."""
 
 from __future__ import annotations
 
+import functools
+import random
 from collections.abc import Iterable
 
 import torch
@@ -19,10 +21,22 @@ def real(tensor: torch.Tensor) -> torch.Tensor:
     return torch.view_as_real(tensor.data) if tensor.is_complex() else tensor.data
 
 
+@functools.cache  # the copy to a GPU would wait for it in every step
+def _positions(size: int, device: torch.device) -> torch.Tensor:
+    drawn = random.Random(size).sample(range(size), min(ELEMENTS, size))
+    return torch.tensor(sorted(drawn), device=device)
+
+
 def elements_of(parameter: torch.Tensor) -> torch.Tensor:
-    """Returns a view of some elements that are evenly spaced in memory, whatever the strides."""
-    count = min(ELEMENTS, parameter.numel())
-    return parameter.data.as_strided((count,), (parameter.numel() // count,))
+    """Returns a copy of some real values, at random positions that depend only on the size."""
+    values = real(parameter)
+    return values.take(_positions(values.numel(), values.device))
+
+
+def fingerprint_of(parameter: torch.Tensor) -> torch.Tensor:
+    """Returns some values and then the norm, in fp64 so that all processors agree on it."""
+    norms = [each.double().norm() for each in real(parameter).reshape(-1).split(CHUNK)]
+    return torch.cat([elements_of(parameter).double(), torch.stack(norms).norm()[None]])
 
 
 def checksums(tensors: Iterable[torch.Tensor]) -> list[list[int]]:

@@ -25,6 +25,7 @@ import torch
 
 from .library import DEVICE, LockstepError, call_private
 from .stepping import parameters_of
+from .torch_private import own_buffers, own_parameters
 
 KILLED = 128 + signal.SIGKILL  # the exit code of a killed rank, after which a job relaunches
 KILLED_WORKER = re.compile(r"DataLoader worker \(pid (\d+)\) is killed by signal: Killed")
@@ -216,8 +217,8 @@ def _model_state(device: torch.device) -> list[int]:
     for each in gc.get_objects():
         # The attributes "training" and "state" exist once the constructor has run.
         if issubclass(type(each), torch.nn.Module) and "training" in vars(each):
-            parameters += each.parameters(recurse=False)
-            buffers += each.buffers(recurse=False)
+            parameters += own_parameters(each).values()
+            buffers += own_buffers(each).values()
         elif issubclass(type(each), torch.optim.Optimizer) and "state" in vars(each):
             parameters += parameters_of(each)
             states += [
@@ -226,7 +227,7 @@ def _model_state(device: torch.device) -> list[int]:
                 if isinstance(state, dict)
                 for value in state.values()
             ]
-    gradients = [each.grad for each in parameters if each.is_leaf]
+    gradients = [each.grad for each in parameters if each is not None and each.is_leaf]
     seen: set[int] = set()
     with torch.no_grad():
         return [

@@ -6,11 +6,13 @@ import functools
 import os
 import re
 import sys
+import sysconfig
 import traceback
 from collections.abc import Callable, Iterable
 from typing import Any, Literal
 
 from .library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, library
+from .user_code import is_users_code
 
 # The messages of kHardwareFaults in core/cuda/check.cpp. Older releases of PyTorch do not expose
 # the error code.
@@ -26,6 +28,7 @@ CONTEXT_LOSS = re.compile(
     r"global/shared|invalid program counter)"
 )
 OWN_FILES = os.path.dirname(os.path.dirname(__file__)) + "/"
+PYTHON_AND_LOCKSTEP = (sysconfig.get_path("stdlib") + "/", OWN_FILES, "<")
 
 notes: list[str] = []
 # These entries appear in the start-up summary; see Workload::recipe() in trainer/run/workload.h.
@@ -78,6 +81,28 @@ def percent(fraction: float) -> str:
     if fraction < 0.1:
         return f"{100 * fraction:.2g} %"
     return f"{100 * fraction:.0f} %" if fraction < 100 else "orders of magnitude"
+
+
+def line_of(stack: traceback.StackSummary, home: str) -> str:
+    """Returns the innermost line of the user's code, and the library function that it has
+    called."""
+    own = [each for each in stack if is_users_code(each.filename, home)]
+    outside = [each for each in stack if not each.filename.startswith(PYTHON_AND_LOCKSTEP)] or list(
+        stack
+    )
+    frame = (own or outside)[-1]
+    inner = outside[-1]
+    text = f"{frame.filename}:{frame.lineno}: {frame.line}"
+    if inner is frame:
+        return text
+    return (
+        f"{text} (in {inner.name}() at {inner.filename.rpartition('-packages/')[2]}:{inner.lineno})"
+    )
+
+
+def current_line() -> str:
+    """Returns the line of the user's code that has led to this call."""
+    return line_of(traceback.extract_stack(), sys.path[0]).partition(" (in ")[0]
 
 
 def as_error(error: BaseException, status: int = CONFIG, context: str = "") -> LockstepError:

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
-from .torch_private import own_modules
+from .torch_private import own_buffers, own_modules, own_parameters
 from .user_code import is_users_code
 
 MOST_OBJECTS = 100_000  # bounds the time of a search
@@ -141,6 +141,31 @@ def _fixed(value: Any, *names: str) -> list[Reference]:
 def _names_in(code: types.CodeType) -> list[str]:
     nested = [each for each in code.co_consts if isinstance(each, types.CodeType)]
     return [*code.co_names, *itertools.chain.from_iterable(map(_names_in, nested))]
+
+
+def modules_in(root: nn.Module) -> dict[str, nn.Module]:
+    """Like named_modules(), which a script may override. A name ends with a dot."""
+    found: dict[int, tuple[str, nn.Module]] = {}
+    stack: list[tuple[str, nn.Module | None]] = [("", root)]
+    while stack:
+        prefix, module = stack.pop()
+        if module is not None and id(module) not in found:
+            found[id(module)] = prefix, module
+            stack += [(f"{prefix}{name}.", e) for name, e in own_modules(module).items()][::-1]
+    return dict(found.values())
+
+
+def _members(root: nn.Module, own: Callable[[nn.Module], Mapping[str, Any]]) -> dict[str, Any]:
+    found: dict[int, tuple[str, Any]] = {}
+    for prefix, module in modules_in(root).items():
+        for name, each in own(module).items():
+            found.setdefault(id(each), (prefix + name, each))
+    return {name: each for name, each in found.values() if each is not None}
+
+
+# These are like named_parameters() and named_buffers().
+parameters_in = functools.partial(_members, own=own_parameters)
+buffers_in = functools.partial(_members, own=own_buffers)
 
 
 class Search:

@@ -48,9 +48,11 @@ VF: Any = torch._VF  # the kernels that torch.nn.functional calls, such as dropo
 set_cudnn_benchmark: Callable[[bool], None] = torch._C._set_cudnn_benchmark
 
 
-def foreach_norm(tensors: Mapping[str, torch.Tensor]) -> Sequence[torch.Tensor]:
-    if any(each.dtype == torch.float16 for each in tensors.values()):  # its norm could overflow
-        return [torch.linalg.vector_norm(each, dtype=torch.float32) for each in tensors.values()]
+def foreach_norm(tensors: Mapping[str, torch.Tensor], precise: bool = False) -> Sequence[Any]:
+    narrow = [torch.float16, torch.bfloat16] if precise else [torch.float16]  # fp16 could overflow
+    if any(each.dtype in narrow for each in tensors.values()):
+        types = {name: torch.promote_types(e.dtype, torch.float32) for name, e in tensors.items()}
+        return [torch.linalg.vector_norm(e, dtype=types[name]) for name, e in tensors.items()]
     return torch._foreach_norm(list(tensors.values())) if tensors else []
 
 
@@ -165,6 +167,7 @@ def watch_grad_scaler(optimizer_class: type, before_check: Callable[[Any, Tensor
     setattr(optimizer_class, name, property(read))
 
 
+is_scaler_enabled: Callable[[Any], bool] = operator.attrgetter("_enabled")
 # This returns the scale of a GradScaler, as a tensor on its device.
 grad_scale: Callable[[Any], "torch.Tensor | None"] = operator.attrgetter("_scale")
 

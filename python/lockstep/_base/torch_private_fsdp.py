@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import torch.distributed as dist
 from torch import nn
 
+from .search import modules_in
 from .torch_private import original_module
 
 
@@ -29,7 +30,7 @@ def fsdp_ranks(module: nn.Module) -> list[int]:
     module = original_module(module)
     if type(module).__name__ == "FullyShardedDataParallel":
         return list(dist.get_process_group_ranks(vars(module)["process_group"]))
-    for layer in filter(is_fsdp_layer, module.modules()):
+    for layer in filter(is_fsdp_layer, modules_in(module).values()):
         for group in _groups_of(layer):
             return list(group.mesh_info.mesh.mesh.flatten().tolist())
     return []
@@ -77,7 +78,7 @@ def replace_fsdp_replicas(layer: Any, stand_in: Any) -> None:
 
 def fsdp_parameters(model: nn.Module) -> list[Any]:
     """Returns the DTensors of a model's FSDP2 layers, also of those that are unsharded now."""
-    layers = filter(is_fsdp_layer, model.modules())
+    layers = filter(is_fsdp_layer, modules_in(model).values())
     groups = (each for layer in layers for each in fsdp_parameter_groups(layer))
     return list({id(each): each.sharded_param for g in groups for each in g.records}.values())
 

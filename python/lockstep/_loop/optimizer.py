@@ -18,7 +18,6 @@ from .._base.patching import replaced
 from .._base.process_sets import ProcessSet, global_process_set, optimizer_group
 from .._base.reduction import Average, ReduceOp
 from .._base.relaxed.local_steps import LocalSteps
-from .._base.relaxed.registry import rules
 from .._base.relaxed.rule import resolve
 from .._base.settings import for_library, merged, without
 from .reducer import Reducer
@@ -214,7 +213,6 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._reducer.averaged = None
         if self._rule is not None:
             self._rule.after_step(self)
-            rules().expect_forward(self._rule)
             if not self._rule.is_local:
                 self._reducer.widen()
         return result

@@ -1,5 +1,5 @@
-"""Checks what a rule assumes about a script, on *fingerprints*: a few values of each parameter,
-which stay on its device until the next synchronisation point.
+"""Checks what a rule assumes about a script, on *fingerprints*: a few values of each parameter and
+its norm, which stay on its device until the next synchronisation point.
 
 1. A step starts from the parameter. An optimizer that returns to the weights from before a
    synchronisation has a copy that optimizers.py has not found.
@@ -19,8 +19,9 @@ from typing import NamedTuple
 
 import torch
 
-from ..drift import checksums, elements_of
+from ..drift import ELEMENTS, ROUNDING, checksums, elements_of, real
 from ..messages import listing
+from ..torch_private import foreach_norm
 
 JUMP = 2  # steps; a projection moves the weights back by at most one
 STEP_SIZE_DECAY = 0.9  # remembers the step of each optimizer of an iteration
@@ -51,18 +52,26 @@ class Checks:
         self.step_size = self.largest_edit = nothing
         self.largest_step = nothing  # of those that could not have undone anything
         self.has_jumped = self.has_returned = nothing > 0
-        self.device: torch.device | None = None
+        self.scales = nothing  # so that a change moves a norm no further than it moves the samples
         self.communicating = ""  # the class of an optimizer that has called a collective
         self.hashes: dict[str, tuple[int, int]] = {}  # of each fingerprint, before and after edits
         self.unstepped: dict[str, tuple[torch.Tensor, list[int]]] = {}  # with their checksums
 
     def fingerprint(self) -> torch.Tensor:
-        """Returns the concatenated fingerprints, on the device on which training began."""
-        parts = list(map(elements_of, self.parameters.values()))
-        if not parts:
+        """Returns all sampled values and then all norms, on the device on which training began."""
+        tensors = {name: real(each) for name, each in self.parameters.items()}
+        if not tensors:
             return self.seen
-        device = self.device = self.device or parts[0].device
-        return torch.cat([each.to(device) for each in parts]).real.float()
+        device = self.scales.device
+        norms = torch.stack([each.to(device) for each in foreach_norm(tensors, precise=True)])
+        samples = [elements_of(each).to(device) for each in tensors.values()]
+        return torch.cat([*samples, norms * self.scales]).float()
+
+    def _changes(self, now: torch.Tensor, earlier: torch.Tensor) -> torch.Tensor:
+        """Returns the sign of each change. Another device or type may round a norm differently."""
+        tolerance = ROUNDING * now
+        tolerance[: -len(self.parameters)] = 0
+        return (now - earlier).sign() * ((now - earlier).abs() > tolerance)
 
     def before_step(self, parameters: Mapping[str, torch.Tensor]) -> None:
         """Looks for a jump since the last step. `parameters` are all that the rule follows."""
@@ -79,7 +88,10 @@ class Checks:
             self.has_jumped = self.has_jumped | (edit > JUMP * size)
             self.largest_edit = edit.maximum(self.largest_edit)
         if parameters.keys() != self.parameters.keys():
+            device = (self.scales if self.parameters else next(iter(parameters.values()))).device
             self.parameters = parameters
+            scales = [min(ELEMENTS / real(each).numel(), 1) ** 0.5 for each in parameters.values()]
+            self.scales = torch.tensor(scales, device=device)
             self.start = self.fingerprint()
             self.shift = torch.zeros_like(self.start)
         self.seen, self.expected = self.start, [self.start]
@@ -89,6 +101,7 @@ class Checks:
         """Measures the step, and looks whether it has undone the last synchronisation."""
         self.seen = self.fingerprint()
         self.expected = [self.seen]
+        self._release_followed()
         step = self.seen - self.start
         size, undone = step.norm(), self.shift * (step != 0)
         self.step_size = size.maximum(STEP_SIZE_DECAY * self.step_size)
@@ -113,7 +126,7 @@ class Checks:
 
     def is_edited(self) -> bool:
         """Returns whether the script has changed the weights since the last step or average."""
-        return bool((self.fingerprint() - self.seen).abs().gt(0).any())
+        return bool(self._changes(self.fingerprint(), self.seen).abs().gt(0).any())
 
     def watch(self, parameters: Mapping[str, torch.Tensor]) -> None:
         """Requires that these parameters do not change, until the rule follows them in a step."""
@@ -135,13 +148,17 @@ class Checks:
             violation = f"the script updates {listing(names)} without a step of torch.optim"
         shares, self.hashes, has_pruned = {}, {}, False
         if self.parameters and not follows_step:
-            sizes = [len(elements_of(each)) for each in self.parameters.values()]
-            expected = torch.stack(self.expected).cpu().split(sizes, 1)
-            current = self.fingerprint().cpu().split(sizes)
-            for name, own, now in zip(self.parameters, expected, current):
+            sizes = [min(ELEMENTS, real(each).numel()) for each in self.parameters.values()]
+            expected, current = torch.stack(self.expected).cpu(), self.fingerprint().cpu()
+            norms = self._changes(current, expected)[:, sum(sizes) :].T
+            samples = (each[..., : sum(sizes)].split(sizes, -1) for each in (expected, current))
+            for name, norm, own, now in zip(self.parameters, norms, *samples):
                 if len(now) >= FEWEST_VALUES:
-                    shares[name] = float((now - own).abs().gt(0).float().mean(1).min())
-                    has_pruned |= bool(((now == 0) & (own != 0)).any(1).all())
+                    share = (now - own).abs().gt(0).float().mean(1)
+                    # A change of the norm alone is one between the samples, as in a few rows.
+                    shares[name] = float(share.maximum(norm.abs().gt(0) / ELEMENTS).min())
+                    is_pruned = ((now == 0) & (own != 0)).any(1) | ((norm < 0) & (share == 0))
+                    has_pruned |= bool(is_pruned.all())
                     self.hashes[name] = hash(tuple(own[-1].tolist())), hash(tuple(now.tolist()))
         edits = not follows_step and bool(self.largest_edit > 0)
         return Findings(violation, bool(self.has_jumped), has_pruned, edits, shares)

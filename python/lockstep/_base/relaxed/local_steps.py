@@ -16,8 +16,8 @@ import torch
 from torch import nn
 from torch.optim import Optimizer
 
-from .. import torch_private
 from ..drift import next_check
+from ..search import parameters_in
 from ..stepping import Cycle
 from .optimizers import Held, copies_in, is_from_torch
 from .states import Event, Reason, State
@@ -30,19 +30,6 @@ LONGEST_AUDIT_INTERVAL = 512  # backward passes
 MANY_PASSES = 4  # without a step; they are gradient accumulation only if no weight changes
 
 
-def _parameters(module: nn.Module) -> dict[int, Any]:
-    """Returns a model's parameters by id(), without calling a method that may be patched or
-    overridden."""
-    found: dict[int, Any] = {}
-    modules, seen = [module], {id(module)}
-    for each in modules:
-        found.update((id(own), own) for own in torch_private.own_parameters(each).values())
-        children = {id(own): own for own in torch_private.own_modules(each).values()}
-        modules += [own for key, own in children.items() if own is not None and key not in seen]
-        seen.update(children)
-    return found
-
-
 class LocalSteps(Synchroniser):
     """Applies a rule to the parameters of a script's optimizers. It runs on the training thread."""
 
@@ -51,6 +38,7 @@ class LocalSteps(Synchroniser):
         self.cycle = Cycle()
         self.first_step = 1  # of the newest model
         self.audits = 0, 2  # the pass at which their intervals began to grow, and the next one
+        self.repeats_audit = False  # one inside a closure cannot see the edits between steps
         # For each optimizer in a step: what it holds, and the pass that has last updated that.
         self.stepping: dict[int, tuple[list[Held], int]] = {}
         self.position: object = None  # the barrier's, when the optimizer's own code began
@@ -73,6 +61,7 @@ class LocalSteps(Synchroniser):
         is_due = self.passes >= due
         if is_due:
             self.audits = first, first + next_check(self.passes - first, LONGEST_AUDIT_INTERVAL)
+            self.repeats_audit = bool(self.stepping)
             self.synchronise(Reason.AUDIT)
         watches_all = is_due and self.passes >= self.passes_at_step + MANY_PASSES
         watched = (each for each in parameters if watches_all or id(each) not in self.outer.entries)
@@ -92,6 +81,9 @@ class LocalSteps(Synchroniser):
             return
         if not (optimizer in self.optimizers.known or any(entries)):
             self._begin_model()
+        elif has_closure and self.repeats_audit:
+            self.repeats_audit = False
+            self.synchronise(Reason.AUDIT)
         with without_autograd():
             for each in held:
                 if id(each.parameter) not in self.outer.entries:
@@ -207,7 +199,7 @@ class LocalSteps(Synchroniser):
     def has_share(self, module: nn.Module, share: float) -> bool:
         """Returns whether the module has more than this share of the values that it follows."""
         entries = self.outer.entries
-        own: int = sum(each.numel() for key, each in _parameters(module).items() if key in entries)
+        own: int = sum(e.numel() for e in parameters_in(module).values() if id(e) in entries)
         return own > share * sum(each.anchor.numel() for each in entries.values())
 
     def state_dict(self) -> dict[str, Any]:

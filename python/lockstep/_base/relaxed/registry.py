@@ -9,9 +9,7 @@ import weakref
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-import torch
 from torch import nn
-from torch.nn.modules.module import register_module_forward_pre_hook
 
 from .. import torch_private
 from ..user_code import is_script_thread
@@ -19,7 +17,7 @@ from .barrier import IDLE, OptionalBarrier
 from .local_steps import MODEL_SHARE, LocalSteps
 from .states import Event, Reason
 
-# These methods of nn.Module save, copy or convert the weights.
+# These methods of nn.Module save, copy or convert the weights. A forward pass does not count.
 READS = "state_dict", "__getstate__", "named_parameters", torch_private.CONVERT_MODULE
 
 
@@ -38,7 +36,6 @@ class Rules:
         self.kept: list[LocalSteps] = []  # another rank may save after this one has dropped them
         self.stored_states: list[Mapping[str, Any]] = []  # from `lockstep run`, for new rules
         self.is_nested = False  # a patched method is running, and may call those of submodules
-        self.forward_hook: Any = None
 
     def __iter__(self) -> Iterator[LocalSteps]:
         return iter([each for reference in self.references if (each := reference()) is not None])
@@ -77,8 +74,13 @@ class Rules:
         def watched(module: nn.Module, *arguments: Any, **keywords: Any) -> Any:
             if torch_private.is_compiling() or self.is_nested or not is_script_thread():
                 return method(module, *arguments, **keywords)
-            is_common = sys._getframe(1).f_code is nn.Module.parameters.__code__
-            if is_common or torch_private.dispatch_modes():
+            caller = sys._getframe(1)  # overrides may stand between parameters() and this call
+            while caller.f_code.co_name in ("named_parameters", "<listcomp>") and caller.f_back:
+                caller = caller.f_back
+            is_common = caller.f_code.co_name == "parameters"
+            if (
+                is_common and method.__name__ == "named_parameters"
+            ) or torch_private.dispatch_modes():
                 return method(module, *arguments, **keywords)
             return notify_and_call(module, *arguments, **keywords)
 
@@ -89,26 +91,6 @@ class Rules:
         for each in self:
             if each.has_share(module, share):
                 each.before_read(call)
-
-    def expect_forward(self, steps: LocalSteps) -> None:
-        """Watches the next forward pass, which may be an evaluation without Module.eval().
-
-        A global hook slows down every module and would recompile graphs. So it lasts for one pass,
-        and is not used in a script with compiled code. Under DDP, that may first exist in step 2.
-        """
-        is_needed = self.forward_hook is None and steps.steps_apart and steps.steps > 1
-        if is_needed and torch_private.compiled_wrapper_class() is None:
-            self.forward_hook = register_module_forward_pre_hook(self._before_forward)
-
-    def _before_forward(self, module: nn.Module, arguments: object) -> None:
-        if torch_private.is_compiling() or self.forward_hook is None:
-            return
-        has_gradients = torch.is_grad_enabled()
-        if has_gradients or any(each.has_share(module, MODEL_SHARE) for each in self):
-            self.forward_hook.remove()
-            self.forward_hook = None
-            if not has_gradients:
-                self.before_read(module, MODEL_SHARE, "a pass without gradients")
 
     def before_stop(self) -> None:
         """Collective. Averages the replicas now and after every further step, so that the script's

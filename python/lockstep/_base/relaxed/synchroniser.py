@@ -13,6 +13,7 @@ import torch
 
 from .. import torch_private
 from ..drift import checksums, elements_of, real
+from ..messages import current_line
 from .barrier import IDLE, OptionalBarrier
 from .checks import REPLACED, Checks, Findings, copying, would_spoil_edits
 from .links import Links
@@ -21,8 +22,8 @@ from .outer import OuterOptimizer
 from .rule import Rule
 from .states import TRANSITIONS, Event, Reason, State
 
-# After this many averages, a script that has read its weights in most steps gets a warning.
-FREQUENT_AVERAGES = 16
+# A script gets a warning if one line causes this many averages, as often as outer steps occur.
+FREQUENT_AVERAGES = 3
 STILL_POSSIBLE = "to send less, set compress.name without a rule"
 
 
@@ -31,6 +32,7 @@ class Status(NamedTuple):
 
     label: str
     reason: Reason
+    line: str  # of the script's read, if this rank has made one
     has_stepped: bool  # since the last backward pass
     may_differ: bool
     findings: Findings
@@ -73,6 +75,7 @@ class Synchroniser:
         self.outer = OuterOptimizer(self.rule)
         self.checks = Checks()
         self.pending: set[str] = set()
+        self.averaged_at: dict[str, list[int]] = {}  # the last steps at which each line averaged
         self.steps_in_period = 0
         self.steps_apart = 0  # the steps since the script could last read equal replicas
         self.steps_missed = 0  # those that a read after the last step has had to do without
@@ -99,15 +102,15 @@ class Synchroniser:
         """Synchronises if all ranks come. It does nothing if a signal has interrupted it."""
         with self.barrier.turn() as has_turn:
             if has_turn and self.links.is_open():
-                self.participate(reason)
+                self.participate(reason, current_line() if reason is Reason.READ else "")
 
     @without_autograd()
-    def participate(self, reason: Reason) -> None:
+    def participate(self, reason: Reason, line: str = "") -> None:
         """Like synchronise(), for a caller that has the barrier's turn."""
         began = time.monotonic()
         survey = self.optimizers.survey({key: e.anchor for key, e in self.outer.entries.items()})
         self.outer.always_averages_state |= survey.has_earlier_weights and reason is Reason.PERIOD
-        own = self._status(reason, survey)
+        own = self._status(reason, line, survey)
         timeout_s = 0 if reason is Reason.READ else self.links.timeout_s
         statuses = self.barrier.wait(own, timeout_s)
         if statuses is not None and IDLE in statuses:  # those ranks now know that they are needed
@@ -129,12 +132,13 @@ class Synchroniser:
         if reason is Reason.PERIOD:
             self.outer_s += time.monotonic() - began
 
-    def _status(self, reason: Reason, survey: Survey) -> Status:
+    def _status(self, reason: Reason, line: str, survey: Survey) -> Status:
         follows_step = reason in (Reason.PERIOD, Reason.STEP)
         findings = self.checks.findings(reason is not Reason.READ, follows_step)
         return Status(
             label=self.label,
             reason=reason,
+            line=line,
             has_stepped=self.passes == self.passes_at_step,
             may_differ=self.may_differ(),
             findings=findings._replace(violation=findings.violation or self.links.violation),
@@ -188,7 +192,10 @@ class Synchroniser:
             return False
         elif Reason.PERIOD in reasons:
             self._end_period(statuses, survey)
-        elif not self._average(survey) and reasons == {Reason.STEP}:
+        elif self._average(survey):
+            if self.state is State.APART:
+                self._warn_if_frequent(max(each.line for each in statuses))
+        elif reasons == {Reason.STEP}:
             self.transition(Event.STAYED_EQUAL)
             if self.state is State.SYNCHRONOUS:
                 self.reset()
@@ -233,12 +240,18 @@ class Synchroniser:
             masters = {name: pair[0] for name, pair in survey.masters.items()}
             self._average_differing({**survey.state, **masters})
         self.averages += has_differed
-        if self.is_local and self.averages == FREQUENT_AVERAGES > self.steps / 2:
-            self.warn(
-                "the rule saves little, because the script evaluates or saves after most steps, "
-                "and each time the replicas are averaged"
-            )
         return has_differed
+
+    def _warn_if_frequent(self, line: str) -> None:
+        """Records an average, and warns if those for reads defeat the rule."""
+        period, earlier = self.rule.period, self.averaged_at.get(line, [])
+        last = self.averaged_at[line] = sorted({*earlier, self.steps})[-FREQUENT_AVERAGES:]
+        if len(last) == FREQUENT_AVERAGES and last[-1] - last[0] <= (len(last) - 1) * period:
+            self.warn(
+                "the rule saves little, because each read of the model averages the replicas "
+                f"without compression, as at {line}; call eval() or save more rarely, or only at "
+                f"multiples of {period} steps, and omit eval() for a pass that is part of training"
+            )
 
     def _average_differing(self, tensors: Mapping[str, torch.Tensor]) -> bool:
         """Collective. Averages those tensors that all ranks have, but with different values."""

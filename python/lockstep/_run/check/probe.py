@@ -28,6 +28,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from ..._base import job
+from ..._base.search import parameters_in
 from ..._base.nested import tensors_in
 from ..._base.patching import wrapped
 from ..._base.swallowed import swallowed
@@ -198,7 +199,7 @@ class Probe(Observer):
         """
         if os.getpid() != self.process or not is_script_thread() or not torch.is_grad_enabled():
             return False
-        if not any(each.requires_grad for each in module.parameters()):
+        if not any(each.requires_grad for each in parameters_in(module).values()):
             return False
         data = []
         with swallowed():

@@ -10,6 +10,7 @@ import torch
 import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 
+from ..._base.search import parameters_in
 from ..distributed.context import Context
 from ..distributed.ddp import obstacle
 from .average import COMPRESSIBLE, Average
@@ -39,8 +40,9 @@ class Hook:
         self.average = Average(context, model.process_group, self)
         self.model = weakref.ref(model)
         self.parameters: dict[str, torch.Tensor] = {}  # those in the buckets so far
-        self.names = {id(each): name for name, each in model.module.named_parameters()}
-        self.device = next(each for each in model.module.parameters() if each.requires_grad).device
+        named = parameters_in(model.module)
+        self.names = {id(each): name for name, each in named.items()}
+        self.device = next(each for each in named.values() if each.requires_grad).device
         self.gradients: dict[str, torch.Tensor] = {}
         self.buckets: list[dict[str, torch.Tensor]] = []  # the same gradients, as DDP has cut them
         # By the index of a bucket: its buffer, and the views of its gradients.

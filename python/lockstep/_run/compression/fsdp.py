@@ -15,6 +15,7 @@ import torch.distributed as dist
 
 from ..._base import torch_private
 from ..._base import torch_private_fsdp as private
+from ..._base.search import modules_in, parameters_in
 from ..._base.step_clock import StepClock
 from .. import patches
 from ..distributed import sharding
@@ -127,8 +128,8 @@ def _layers_to_compress(
 
 def _compress(context: Context, model: torch.nn.Module) -> None:
     """Collective. Attaches the compressor to the model's FSDP2 layers that do not have it yet."""
-    layers: list[Any] = list(filter(private.is_fsdp_layer, model.modules()))
-    names = {id(each): name for name, each in model.named_parameters()}
+    layers: list[Any] = list(filter(private.is_fsdp_layer, modules_in(model).values()))
+    names = {id(each): name for name, each in parameters_in(model).items()}
     stand_ins: dict[Any, Replicas | ReduceScatter] = {}  # by process group
     for layer, group in _layers_to_compress(context, layers):
         ranks = group.replicas or group.shards

@@ -11,15 +11,18 @@ from typing import Any
 from torch.nn.parallel import DistributedDataParallel
 
 from ..._base import torch_private
+from ..._base.search import parameters_in
 from .. import patches
 from .groups import Groups
 
 # Small buckets let encoding overlap with sending, as under `lockstep train`.
 CPU_BUCKET_MIB = 4
 DEFAULT_BUCKET = None, 25  # Accelerate passes the default of DDP, in MiB
+hooks: weakref.WeakKeyDictionary[DistributedDataParallel, Any] = weakref.WeakKeyDictionary()
 
 
-def _call_hook(state: Callable[[Any], Any], bucket: Any) -> Any:
+def _call_hook(state: Any, bucket: Any) -> Any:
+    state.calls += 1  # the model's process group may not see this bucket
     return state(bucket)
 
 
@@ -45,7 +48,7 @@ def alive(models: list[weakref.ref[DistributedDataParallel]]) -> list[Distribute
 
 def parameter_shapes(models: list[weakref.ref[DistributedDataParallel]]) -> list[list[int]]:
     """Returns the shapes of the trainable parameters of the models that the script still has."""
-    parameters = (each for model in alive(models) for each in model.parameters())
+    parameters = (each for model in alive(models) for each in parameters_in(model).values())
     return [list(each.shape) for each in parameters if each.requires_grad and each.numel()]
 
 
@@ -57,7 +60,7 @@ def _with_small_buckets(
     given = inspect.signature(construct).bind(*arguments, **keywords).arguments
     sizes = {name: value for name, value in given.items() if name.startswith("bucket_cap_mb")}
     is_default = all(name in keywords and value in DEFAULT_BUCKET for name, value in sizes.items())
-    if is_default and all(each.is_cpu for each in given["module"].parameters()):
+    if is_default and all(each.is_cpu for each in parameters_in(given["module"]).values()):
         return {**keywords, "bucket_cap_mb": CPU_BUCKET_MIB}
     return keywords
 
@@ -73,7 +76,6 @@ def install(
     """
     construct = DistributedDataParallel.__init__
     register = DistributedDataParallel.register_comm_hook
-    hooks: weakref.WeakKeyDictionary[DistributedDataParallel, Any] = weakref.WeakKeyDictionary()
 
     @functools.wraps(construct)
     def construct_and_attach(
@@ -89,7 +91,7 @@ def install(
             # DDP would register the hook in a copy of the model, which could not share the
             # connection.
             torch_private.ddp_comm_hooks(model).clear()
-            hooks[model] = hook
+            hooks[model], hook.calls = hook, 0
 
     @functools.wraps(register)
     def register_or_replace(model: DistributedDataParallel, state: object, hook: Any) -> None:

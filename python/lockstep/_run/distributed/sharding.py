@@ -16,6 +16,7 @@ import torch.distributed as dist
 from torch import nn
 
 from ..._base.drift import checksums
+from ..._base.torch_private import own_modules, own_parameters
 from ..._base.torch_private_fsdp import fsdp_parameters, is_fsdp_layer
 from .context import Context
 from .groups import own_subgroup, ranks_per_node
@@ -137,9 +138,9 @@ class WithinNodes:
 
 def _unsharded_parameters(module: nn.Module) -> Iterable[torch.Tensor]:
     """Yields the module's parameters that no earlier call of fully_shard() has taken."""
-    yield from module.parameters(recurse=False)
-    for child in module.children():
-        if not is_fsdp_layer(child):
+    yield from (each for each in own_parameters(module).values() if each is not None)
+    for child in own_modules(module).values():
+        if child is not None and not is_fsdp_layer(child):
             yield from _unsharded_parameters(child)
 
 

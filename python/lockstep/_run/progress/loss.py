@@ -17,7 +17,7 @@ from torch.optim import Optimizer
 
 from ..._base.stepping import is_capturing, parameters_of
 from ..._base.swallowed import raise_if_own_bug
-from ..._base.torch_private import grad_scale, uncompiled, version_of
+from ..._base.torch_private import grad_scale, is_scaler_enabled, uncompiled, version_of
 from .. import patches
 from ..isolation import Isolated, isolated
 from .steps import Steps
@@ -182,7 +182,7 @@ class Loss(Isolated):
             self.terms = [unknown]
 
     def _read_scale(self, scaler: Any, /, *_: object, **__: object) -> None:
-        if scaler.is_enabled() and self.scale is None:
+        if is_scaler_enabled(scaler) and self.scale is None:
             self.scale = _scalar(grad_scale(scaler))
 
     def _before_scale_update(self, /, *_: object, **__: object) -> None:

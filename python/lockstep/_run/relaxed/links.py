@@ -11,6 +11,7 @@ from torch import nn
 
 from ..._base import torch_private
 from ..._base.audit.audit import DIFFERENT
+from ..._base.search import buffers_in, modules_in
 from ..._base.relaxed.links import Links, Tensors
 from ..._base.relaxed.rule import Rule
 from ..compression.average import Average, in_buckets
@@ -89,10 +90,10 @@ class TorchLinks(Links):
         DDP arranges before each forward pass."""
         modules, self.modules = self.modules, {}
         for module, ignored in modules.values():
-            layers = [each for each in module.modules() if isinstance(each, nn.SyncBatchNorm)]
-            statistics = nn.ModuleList(layers).named_buffers()
+            layers = [e for e in modules_in(module).values() if isinstance(e, nn.SyncBatchNorm)]
+            statistics = buffers_in(nn.ModuleList(layers)).items()
             self.average({name: each.data for name, each in statistics if each.is_floating_point()})
-            buffers = [each.data for name, each in module.named_buffers() if name not in ignored]
+            buffers = [e.data for name, e in buffers_in(module).items() if name not in ignored]
             if buffers:
                 staged = [each.to(self.device) for each in buffers]
                 torch_private.broadcast_coalesced(self.world, staged)

@@ -27,6 +27,8 @@ from torch.utils.weak import WeakIdKeyDictionary
 
 from ..._base import job, torch_private
 from ..._base.library import LockstepError
+from ..._base.messages import current_line
+from ..._base.search import buffers_in, parameters_in
 from ..._base.patching import replaced
 from ..._base.relaxed.barrier import PARTIAL, OptionalBarrier
 from ..._base.relaxed.links import nan_unless_finite
@@ -53,7 +55,7 @@ class GroupHook:
         self.steps = steps
         self.links = steps.links
         self.model = weakref.proxy(model)
-        known = (each for each in model.parameters() if each in steps.optimizers.names)
+        known = (each for each in parameters_in(model).values() if each in steps.optimizers.names)
         self.parameters: list[torch.Tensor] = [each for each in known if each.numel()]
         self.is_optimised = False  # an optimizer of torch.optim updates some of the parameters
         self.has_scaler = False  # on all ranks
@@ -85,7 +87,7 @@ class GroupHook:
         if id(model.module) not in self.links.modules:
             ignored = model.parameters_to_ignore
             if not model.broadcast_buffers:
-                ignored = dict(model.module.named_buffers())
+                ignored = buffers_in(model.module)
             self.links.modules[id(model.module)] = model.module, set(ignored)
 
     def _find_optimizer(self) -> None:
@@ -188,7 +190,7 @@ class Relaxation:
             self.optimizers[created] = 0 if self.steps is None else self.steps.passes
             self.created += 1
         else:
-            self.has_scaler |= created.is_enabled()
+            self.has_scaler |= torch_private.is_scaler_enabled(created)
 
     def _links(self) -> TorchLinks | None:
         """Returns the links if this process can use them, and the rule still applies."""
@@ -269,9 +271,15 @@ class Relaxation:
             self.steps = rules().add(steps)
         elif not self.steps.links.is_open():
             self.steps.links = TorchLinks(self.context, self.rule)
+        if model.find_unused_parameters and not model.static_graph and self.rule.groups > 1:
+            self.context.note_once(
+                "with find_unused_parameters=True, each step still waits for all groups, as at "
+                f"{current_line()}; if each step uses all parameters, pass False to DDP, or "
+                "ddp_find_unused_parameters=False to Trainer's arguments"
+            )
         prefix = f"{self.models}." if self.models else ""
         self.models += 1
-        named = model.module.named_parameters()
+        named = parameters_in(model.module).items()
         ignored = model.parameters_to_ignore
         self.steps.register({prefix + name: each for name, each in named if name not in ignored})
         self.steps.audits = self.steps.passes, self.steps.passes + 2
@@ -312,4 +320,3 @@ class Relaxation:
     def _after(self, optimizer: Optimizer, *_: object) -> None:
         if self.steps is not None and os.getpid() == self.process:
             self.steps.after_step(optimizer)
-            rules().expect_forward(self.steps)

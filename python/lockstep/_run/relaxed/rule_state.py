@@ -37,6 +37,7 @@ class RuleState(Observer):
         """Collective. Reads the state of the previous launch, if all ranks can."""
         self.rule = rule
         self.directory = directory = context.directory
+        self.note_once = context.note_once
         self.world = context.groups.world
         self.setting = context.options.rule_setting
         self.path = Path(directory.path, OUTER_STATE_FILE)
@@ -53,8 +54,8 @@ class RuleState(Observer):
         rules().stored_states = stored["states"] if is_common else []
         directory.note(
             f"{self.setting}: {rule.describe(self.world.place.size)}. This can cost accuracy, "
-            "which `lockstep scale --choose` measures. A moving average follows its own group, and "
-            "has the work of the others up to the last synchronisation"
+            "which `lockstep scale --choose` measures. A moving average follows its own group, as "
+            "does an evaluation without eval(), with the others' work up to the last outer step"
         )
         if rule.momentum > HIGH_MOMENTUM and rule.period < SHORT_PERIOD:
             directory.note(
@@ -81,6 +82,11 @@ class RuleState(Observer):
     def before_save(self, saved: object) -> None:
         for each in rules() if is_script_thread() else ():
             each.before_save(saved)
+            if each.steps_missed and self.rule.groups > 1:
+                self.note_once(
+                    "a save has only its own group's work since the last synchronisation, because "
+                    "the other ranks have continued; to include theirs, call barrier() after it"
+                )
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         """Says after the first step whether the stored state belongs to the script's weights."""

@@ -39,7 +39,7 @@ class Averaging:
         first = next((each for each in parameters_of(optimizer) if each.requires_grad), None)
         if first is not None and is_comparable(first):
             with contextlib.suppress(RuntimeError):  # a wrapper may have released its storage
-                self.watched = first, elements_of(first).clone(), self.groups.collectives()
+                self.watched = first, elements_of(first), self.groups.collectives()
 
     def update(self, may_wait: bool) -> None:
         """Looks for an average since the last step, and withdraws or confirms the suspicions.

@@ -1,7 +1,7 @@
 """Warns when the ranks train alone, or when their replicas drift apart.
 
-Before steps 2, 3, 5, 9 and so on, each rank samples its weights, and later compares them with the
-first rank's through the store. No collective is added to the script's, so a check cannot deadlock.
+Before steps 2, 3, 5, 9 and so on of the newest model, each rank samples its weights, and later
+compares them with the first rank's through the store. It adds no collective, so it cannot deadlock.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
 from ..._base import job, torch_private
-from ..._base.drift import DRIFTING, drift, elements_of, is_comparable, next_check, tolerance_of
+from ..._base.drift import DRIFTING, drift, fingerprint_of, is_comparable, next_check, tolerance_of
 from ..._base.messages import listing
+from ..._base.search import parameters_in
 from ..._base.relaxed.registry import rules
 from ..._base.stepping import parameters_of
 from ..distributed import ddp
@@ -42,10 +43,11 @@ CALL_WRAPPER = (
 
 
 class Sample(NamedTuple):
-    """A few elements of each parameter of one model, at one step."""
+    """The fingerprint of each parameter of one model, at one step."""
 
     first_rank: int
-    key: str
+    step: int
+    key: str  # names the model and the step in the same way on all ranks
     wrapped: bool  # the parameters are those of DistributedDataParallel, so all must be equal
     layout: object  # samples are comparable if this is equal
     values: dict[str, torch.Tensor]  # on the host, by parameter
@@ -70,6 +72,8 @@ class Drift(Observer):
         self.samples: collections.deque[Sample] = collections.deque(maxlen=32)
         self.published: collections.deque[str] = collections.deque()
         self.due = 1  # the step of the next sample
+        # The number of models, and this rank's steps before the newest. join() makes them uneven.
+        self.created = self.origin = 0
         self.enabled = len(groups.everyone) > 1
         self.first_count = 0  # collectives after step 1
         self.averaging = Averaging(groups, directory)
@@ -82,6 +86,8 @@ class Drift(Observer):
         return not self.models and (dist.is_initialized() or job.current() is not None)
 
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
+        if self.created != len(self.models):
+            self.created, self.origin, self.due = len(self.models), completed, completed + 1
         self.averaging.update(may_wait=completed >= self.due)
         self.enabled = self.enabled and not self.averaging.seen
         if completed < self.due or not self.enabled:
@@ -89,7 +95,7 @@ class Drift(Observer):
         # Under a synchronisation rule, the replicas are equal only after an outer step.
         if any(each.steps_in_period for each in rules()):
             return
-        self.due = next_check(completed, LONGEST_INTERVAL)
+        self.due = self.origin + next_check(completed - self.origin, LONGEST_INTERVAL)
         if completed <= ALONE_AFTER and not any(each.steps for each in rules()):
             self._check_alone(completed)
         if self.enabled and not self.groups.own_loop:
@@ -127,40 +133,40 @@ class Drift(Observer):
         """Samples the weights of each DDP model, or else those of the optimizer."""
         counts = self.groups.counts()
         models = ddp.alive(self.models)
-        for index, model in enumerate(models):
-            # Under join(), ranks count different steps. Their counts of collectives then differ
-            # too, so the samples are not compared.
+        for model in models:
             group = torch_private.group_names().get(model.process_group)
             count = counts.get(f"process group {group}")
             if count is not None and self.groups.has_torch_ranks():
-                ignored, everything = model.parameters_to_ignore, model.module.named_parameters()
-                named = {name: each for name, each in everything if name not in ignored}
-                self._keep(named, f"{completed}/{index}", count, wrapped=True)
+                ignored, everything = model.parameters_to_ignore, parameters_in(model.module)
+                named = {name: each for name, each in everything.items() if name not in ignored}
+                index = self.models.index(weakref.ref(model))  # a rank may have dropped others
+                key = f"{index}/{self.created}/{completed - self.origin}"
+                # After join(), equal steps are different places. These counts then differ too.
+                calls = count.collectives + getattr(ddp.hooks.get(model), "calls", 0)
+                self._keep(named, completed, key, Count(count.members, calls))
         parameters = parameters_of(optimizer)
         # The shards of FSDP1 and DeepSpeed are flat, and differ between ranks by design.
         has_shapes = any(each.ndim > 1 for each in parameters)
         if not models and has_shapes and not self.groups.has_messages:
             named = {str(i): each for i, each in enumerate(parameters) if each.requires_grad}
             count = Count(self.groups.everyone, self.groups.collectives())
-            self._keep(named, str(completed), count, wrapped=False)
+            self._keep(named, completed, "", count)
 
-    def _keep(self, parameters: dict[str, Any], key: str, count: Count, wrapped: bool) -> None:
-        """Queues a sample for the comparison with the first of the ranks that share `count`."""
-        plain = {
-            name: each
-            for name, each in parameters.items()
-            if is_comparable(each) and each.is_floating_point()
-        }
-        if plain and (wrapped or len(plain) == len(parameters)):
-            parts = list(map(elements_of, plain.values()))
-            flat = torch.cat([each.to(parts[0].device, torch.float32) for each in parts])
+    def _keep(self, parameters: dict[str, Any], step: int, key: str, count: Count) -> None:
+        """Queues a sample for the first of the ranks that share `count`. Only DDP has a `key`."""
+        dense = [(name, each) for name, each in parameters.items() if is_comparable(each)]
+        plain = {name: e for name, e in dense if e.is_floating_point() or e.is_complex()}
+        if plain and (key or len(plain) == len(parameters)):
+            parts = list(map(fingerprint_of, plain.values()))
+            flat = torch.cat([each.to(parts[0].device) for each in parts])
             sample = Sample(
                 first_rank=min(count.members),
-                key=key,
-                wrapped=wrapped,
+                step=step,
+                key=key or str(step),
+                wrapped=bool(key),
                 layout=[count.collectives, [list(each.shape) for each in plain.values()]],
                 values=dict(zip(plain, flat.cpu().split(list(map(len, parts))))),
-                tolerance=max(map(tolerance_of, parts)),
+                tolerance=max(map(tolerance_of, plain.values())),
                 may_average=self._may_average(),
             )
             self.samples.append(sample)
@@ -195,9 +201,10 @@ class Drift(Observer):
         differing = [
             name
             for (name, own), other in zip(mine.values.items(), values)
-            if drift(own, own.new_tensor(other), mine.tolerance)
+            if drift(own[:-1], own.new_tensor(other[:-1]), mine.tolerance)
+            or drift(own[-1:], own.new_tensor(other[-1:]), mine.tolerance)
         ]
-        ranks = f"ranks {mine.first_rank} and {self.rank} after step {mine.key.partition('/')[0]}"
+        ranks = f"ranks {mine.first_rank} and {self.rank} after step {mine.step}"
         if mine.wrapped and differing:
             return (
                 f"{DRIFTING}: {listing(differing)} differ between {ranks}; unless that is "

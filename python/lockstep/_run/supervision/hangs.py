@@ -24,7 +24,7 @@ from types import FrameType
 from ..._base import torch_private
 from ..._base.library import COMMUNICATION, LockstepError
 from ..._base.lines import other_frames
-from ..._base.messages import OWN_FILES
+from ..._base.messages import OWN_FILES, line_of
 from ..._base.run_files import FLIGHT_RECORDS_DIRECTORY
 from ..distributed.groups import Groups
 from ..distributed.rendezvous import Rendezvous, Store
@@ -34,7 +34,7 @@ from ..progress.steps import Steps
 from ..run_directory import RunDirectory
 from .gpu_position import GpuPosition
 from .inquiries import ANSWER_WITHIN_S, Inquiries
-from .positions import SAME_CALLS, SETTLED_S, Position, Positions, line_of
+from .positions import SAME_CALLS, SETTLED_S, Position, Positions
 from .stack_timer import StackTimer
 
 BLOCKED_AT_A_STOP_S = 5

@@ -23,6 +23,8 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 from torch.utils.data import DistributedSampler
 
+from ..._base.messages import line_of
+from ..._base.search import parameters_in
 from ..._base.stepping import is_capturing
 from ..._base.torch_private_fsdp import fsdp_ranks
 from .. import patches
@@ -35,7 +37,6 @@ from ..observers import Observer
 from ..progress.samples import Batches, Samples
 from ..run_directory import RunDirectory
 from ..startup.disks import SHARED, mount_of
-from .positions import line_of
 
 COMPARED_STEPS = 4  # the forward passes are seen from step 2 on
 MOST_PASSES = 16  # at most this many forward passes are compared
@@ -241,7 +242,7 @@ class Mistakes(Isolated, Observer):
         if members:
             return members, len(members)
         trained = [group["params"] for group in optimizer.param_groups]
-        called = [] if module is None else list(module.parameters())
+        called = [] if module is None else list(parameters_in(module).values())
         return _values(_excerpts([trained, called], WEIGHTS)), len(self.groups.everyone)
 
     def _claim_batches(self, optimizer: Optimizer) -> None:

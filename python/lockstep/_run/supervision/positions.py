@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import itertools
-import sysconfig
-import traceback
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
-from ..._base.messages import OWN_FILES
 from ..._base.run_files import rank_log_name
-from ..._base.user_code import is_users_code
 
 MOST_LINES = 12
 SETTLED_S = 2  # a rank that has been in a collective for less time may only be passing through
@@ -18,7 +14,6 @@ SAME_CALLS = (
     "give all ranks equally many batches, or use DistributedDataParallel.join(); call each "
     "collective, such as barrier() or the forward pass of DDP, on all ranks and in the same order"
 )
-PYTHON_AND_LOCKSTEP = (sysconfig.get_path("stdlib") + "/", OWN_FILES, "<")
 
 
 class Position(NamedTuple):
@@ -35,23 +30,6 @@ class Position(NamedTuple):
     in_backward: bool  # inside the backward pass, where DDP waits for its all-reduce
     # The last collectives that its GPU has begun: the group, the place in that group, and the name.
     calls: Sequence[tuple[str, int, str]]
-
-
-def line_of(stack: traceback.StackSummary, home: str) -> str:
-    """Returns the innermost line of the user's code, and the library function that it has
-    called."""
-    own = [each for each in stack if is_users_code(each.filename, home)]
-    outside = [each for each in stack if not each.filename.startswith(PYTHON_AND_LOCKSTEP)] or list(
-        stack
-    )
-    frame = (own or outside)[-1]
-    inner = outside[-1]
-    text = f"{frame.filename}:{frame.lineno}: {frame.line}"
-    if inner is frame:
-        return text
-    return (
-        f"{text} (in {inner.name}() at {inner.filename.rpartition('-packages/')[2]}:{inner.lineno})"
-    )
 
 
 def _ranks_text(ranks: Iterable[int]) -> str:

@@ -17,6 +17,7 @@ from torch.optim import Optimizer
 
 from ..._base import lines
 from ..._base.library import ask_private, call_private
+from ..._base.search import parameters_in
 from ..._base.relaxed.registry import rules
 from ..._base.torch_private import ddp_comm_hooks
 from ..distributed import ddp
@@ -59,7 +60,7 @@ def _compressible_values(gradients: list[torch.nn.Parameter]) -> int:
 def _plain_gradients(models: list[DistributedDataParallel]) -> list[torch.nn.Parameter]:
     """Returns the parameters whose gradients DDP all-reduces without a communication hook."""
     plain = [model for model in models if not ddp_comm_hooks(model)]
-    return [each for model in plain for each in model.parameters() if each.requires_grad]
+    return [e for model in plain for e in parameters_in(model).values() if e.requires_grad]
 
 
 def _device_facts(device: torch.device) -> dict[str, object]:
