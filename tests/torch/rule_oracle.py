@@ -43,10 +43,13 @@ def state_of(training):
     return found
 
 
-def average_state(trainings):
+def average_state(trainings, masters=()):
+    """Returns the bytes of one replica. The masters follow their weights, and need not be sent."""
     states = list(map(state_of, trainings))
-    for key in set(states[0]).intersection(*states):
+    keys = set(states[0]).intersection(*states)
+    for key in keys:
         mean_into([each[key] for each in states])
+    return sum(states[0][key].nbytes for key in keys if states[0][key].data_ptr() not in masters)
 
 
 @contextlib.contextmanager
@@ -70,8 +73,11 @@ class Rule:
         self.steps = self.passes = 0
         self.is_ddp = False
         self.saved = {}
+        self.bytes = 0  # that each group has sent to the others since the last save
+        self.equal_bytes = 0  # those that it has not sent, because the replicas were equal
 
     def wrap(self, nets):
+        self.nets = nets
         self.anchors, self.momenta = {}, {}
         self.steps_in_period = [0] * len(nets)
         self.has_jumped = self.averages_state = False
@@ -113,9 +119,11 @@ class Rule:
         rate, momentum = self.rule["rate"], self.rule["momentum"]
         first = trainings[0].optimizers[0]
         self.averages_state |= getattr(first, "has_earlier_weights", bool)()
+        masters = {master.data_ptr() for master, _ in masters_of(trainings[0])}
         replicas = list(zip(*(each.net.parameters() for each in trainings)))
         with masters_following(trainings):
             for index, anchor in self.anchors.items():
+                self.bytes += anchor.nbytes
                 mean = torch.stack([each.data for each in replicas[index]]).mean(0)
                 if self.has_jumped:
                     anchor.copy_(mean)
@@ -127,7 +135,7 @@ class Rule:
                     each.data.copy_(anchor)
         self.has_jumped = False
         if self.averages_state or self.rule["state"] == "average":
-            average_state(trainings)
+            self.bytes += average_state(trainings, masters)
         elif self.rule["state"] == "reset":
             for state in map(state_of, trainings):
                 for (_, _, key), each in state.items():
@@ -144,17 +152,27 @@ class Rule:
         if has_differed and self.is_ddp:
             average_state(trainings)
 
-    @staticmethod
-    def average(nets):
-        replicas = zip(*(each.parameters() for each in nets))
+    def read_average(self, nets):
+        self.average(nets)
+
+    def average(self, nets):
+        replicas = list(zip(*(each.parameters() for each in nets)))
         differing = [same for same in replicas if not all(torch.equal(same[0], e) for e in same)]
+        for same in replicas:
+            if all(torch.allclose(same[0], each, rtol=0, atol=1e-7) for each in same):
+                self.equal_bytes += same[0].nbytes
+            else:
+                self.bytes += same[0].nbytes
         for same in differing:
             mean_into(same)
         return bool(differing)
 
     def save(self, nets, paths):
         self.average(nets)
-        self.saved[paths[0]] = nets[0].state_dict()
+        self.average(self.nets)  # torch.save() also averages a later model
+        counts = (each * self.rule["groups"] for each in (self.bytes, self.equal_bytes))
+        self.saved[paths[0]] = nets[0].state_dict(), *counts
+        self.bytes = self.equal_bytes = 0
 
     def broadcast(self, tensors, roots):
         for each in tensors:
@@ -203,7 +221,7 @@ class World:
 
 
 def simulate(rule, draws, fallback=None):
-    """Returns the saved weights by their paths."""
+    """Returns the saved weights and Rule's two counts of bytes for all groups, by the weights' paths."""
     ranks = rule["ranks"]
     shared = Rule(rule, fallback), threading.Barrier(ranks), [None] * ranks
 

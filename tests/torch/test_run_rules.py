@@ -84,10 +84,10 @@ def test_rule_agrees_with_lockstep_train(scripts, project, settings, ranks):
 
 
 def test_period_1_with_sgd_equals_ddp_and_a_longer_one_does_not(scripts):
-    exact = train(scripts, [], "sgd", ranks=2)
-    weights = train(scripts, ["sync.name=local_sgd", "sync.period=1"], "sgd", ranks=2)
+    exact = train(scripts, [], "sgd", ranks=3)
+    weights = train(scripts, ["sync.name=local_sgd", "sync.period=1"], "sgd", ranks=3)
     torch.testing.assert_close(weights, exact, rtol=0, atol=1e-6)
-    weights = train(scripts, ["sync.name=local_sgd", "sync.period=2"], "sgd", ranks=2)
+    weights = train(scripts, ["sync.name=local_sgd", "sync.period=2"], "sgd", ranks=3)
     assert not torch.allclose(weights["0.weight"], exact["0.weight"], atol=1e-4)
 
 
@@ -135,18 +135,19 @@ torch.save(net.state_dict(), f"final.{rank}")
 def test_stop_in_mid_period_synchronises_and_the_outer_state_survives(scripts):
     settings = overrides(["sync.name=diloco", "sync.period=4"])
     scripts.write(DDP_SCRIPT, RESUMABLE)
-    scripts.run(*settings, "train.py", 0, 10, ranks=2)  # it averages where the other one stops
+    scripts.run(*settings, "train.py", 0, 10, ranks=3)  # it averages where the other one stops
     expected = scripts.saved("final", 1)
-    scripts.run(*settings, "train.py", 10, 0, ranks=2, status=75)
-    torch.testing.assert_close(*scripts.saved("stopped", 2), rtol=0, atol=0)
+    scripts.run(*settings, "train.py", 10, 0, ranks=3, status=75)
+    first, *others = scripts.saved("stopped", 3)
+    torch.testing.assert_close(others, [first] * 2, rtol=0, atol=0)
     stored = (scripts.path / "run/.outer-state").read_bytes()
-    assert "continues with the outer state" in scripts.run(*settings, "train.py", 0, 0, ranks=2)
+    assert "continues with the outer state" in scripts.run(*settings, "train.py", 0, 0, ranks=3)
     torch.testing.assert_close(scripts.saved("final", 1), expected, rtol=0, atol=0)
 
     for damage in stored, stored[:999]:  # the first belongs to other weights than the initial ones
         (scripts.path / "last.pt").unlink(missing_ok=True)
         (scripts.path / "run/.outer-state").write_bytes(damage)
-        assert "continues with" not in scripts.run(*settings, "train.py", 0, 10, ranks=2)
+        assert "continues with" not in scripts.run(*settings, "train.py", 0, 10, ranks=3)
         torch.testing.assert_close(scripts.saved("final", 1), expected, rtol=0, atol=0)
 
 
@@ -281,25 +282,61 @@ def test_rank_that_evaluates_while_the_others_poll_a_file_does_not_hang(scripts)
 def test_modules_that_override_their_parameters_can_be_saved(scripts):
     saves = """
     from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
-    from torch.distributed.checkpoint.state_dict import get_model_state_dict
+    from torch.distributed.checkpoint.state_dict import get_state_dict
     class Own(torch.nn.Sequential):
         def parameters(self, recurse=True):
             return (each for _, each in self.named_parameters())
     model = DDP(net := Own(net[0], checkpoint_wrapper(net[2])))
     optimizer = torch.optim.SGD(net.parameters(), lr=0.1)
     for _ in range(11): step()
-    torch.save(get_model_state_dict(model), f"weights.{rank}")
+    torch.save(get_state_dict(model, optimizer)[0], f"weights.{rank}")
     """
     scripts.write(DDP_SCRIPT, saves)
     scripts.run("--set=preset=across_sites", ranks=2)
     torch.testing.assert_close(*scripts.saved("weights", 2), rtol=0, atol=0)
 
 
-def test_compiled_model_gets_no_global_hook(scripts):
-    compiled = "model = torch.compile(model, backend='eager')"
-    scripts.write(DDP_SCRIPT, compiled, "for _ in range(8): step()")
+@pytest.mark.parametrize("setting", ["preset=across_sites", "compress.name=int8"])
+def test_lockstep_calls_no_method_that_the_script_overrides(scripts, setting):
+    overriding = """
+    import lockstep, traceback
+    def override(kind, name):
+        def method(self, *arguments, **keywords):
+            callers = [each.filename for each in traceback.extract_stack() if each.name != "method"]
+            caller = [each for each in callers if not each.endswith("modules/module.py")][-1]
+            if caller.startswith(os.path.dirname(lockstep.__file__)):
+                print("called by", caller, name)
+            return getattr(kind.__base__, name)(self, *arguments, **keywords)
+        setattr(kind, name, method)
+    WALKS = "parameters modules named_modules children buffers named_buffers is_enabled".split()
+    Own, Scaler = type("Own", (torch.nn.Sequential,), {}), type("S", (torch.amp.GradScaler,), {})
+    for name in WALKS:
+        override(Scaler if name == "is_enabled" else Own, name)
+    model = DDP(net := Own(*net, torch.nn.BatchNorm1d(64)))
+    optimizer, scaler = torch.optim.SGD(net.parameters(), lr=0.1), Scaler("cpu")
+    for _ in range(11):
+        scaler.scale(model(torch.randn(4, 64)).square().mean()).backward()
+        scaler.step(optimizer), scaler.update(), optimizer.zero_grad()
+    torch.save(net.state_dict()["0.weight"], f"weights.{rank}")
+    """
+    scripts.write(DDP_SCRIPT, overriding)
+    assert "called by" not in scripts.run("--set", setting, ranks=2)
+    assert torch.equal(*scripts.saved("weights", 2))
+
+
+def test_compiled_model_is_averaged_and_gets_no_global_hook(scripts):
+    compiled = """
+    model = torch.compile(model, backend="eager")
+    for _ in range(11): step()
+    model.eval()
+    torch.save(net[0].weight.tolist(), f"weights.{rank}")
+    """
+    scripts.write(DDP_SCRIPT, compiled)
     assert "global hooks" not in scripts.run("--set", "preset=across_sites", ranks=2)
-    assert scripts.read("summary.json")["sync"]["outer_steps"] == 1
+    counts = scripts.read("summary.json")["sync"]
+    assert (counts["outer_steps"], counts["averages"]) == (1, 1)
+    first, second = scripts.saved("weights", 2)
+    assert first == second
 
 
 def test_warnings_know_the_rule(scripts):

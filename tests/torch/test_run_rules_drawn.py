@@ -1,5 +1,5 @@
-"""Drawn scripts under a rule have three outcomes: the oracle's model, DDP's after an announced
-fallback, or a rejection before the first update.
+"""Drawn scripts under a rule have three outcomes: the oracle's model and bytes, DDP's model after an
+announced fallback, or a rejection before the first update.
 
 The scripts of a launch share its rule. Only the last one may end the rule or the job.
 """
@@ -20,7 +20,8 @@ BEHAVIOURS = (
     "frozen_during_step frozen_layer added_parameter accumulation no_sync closure grad_scaler "
     "clipped_gradients schedule mask rollback group_skips logged_loss barrier_per_step ema ema_swap "
     "ema_swap_on_rank_0 evaluation evaluation_on_rank_0 checkpoint_on_rank_0 probe_on_rank_0 "
-    "second_model"
+    "second_model overridden_methods activation_checkpointing pass_without_gradients "
+    "evaluation_without_eval structured_pruning"
 ).split()
 VIOLATIONS = "divided", "master_in_numpy", "manual_update", "broadcast_weights"
 LAST_SAVES = "while_exiting", "after_destroy"
@@ -33,9 +34,35 @@ CONFLICTS = {
     "grad_scaler": f"clipped_gradients manual_update group_skips {ON_MASTERS}",
     "mask": MASTERS,
     "rollback": f"mask lookahead {MASTERS}",
+    "structured_pruning": f"frozen_layer mask rollback lookahead {MASTERS}",
     "group_skips": "barrier_per_step evaluation evaluation_on_rank_0 ema_swap ema_swap_on_rank_0 "
     f"lookahead {' '.join(VIOLATIONS)}",
 }
+# This precedes the script, whose variable `draw` it reads. It logs what crosses between the groups.
+COUNTING = """
+import torch.distributed
+from lockstep._run.relaxed.links import TorchLinks
+from torch.optim.optimizer import register_optimizer_step_pre_hook
+
+trained = {}  # an average before the first step of a draw belongs to the previous one
+register_optimizer_step_pre_hook(lambda *_: trained.update(draw))
+
+def count(size):
+    with open(f"bytes-{trained['seed']}", "a") as file:
+        file.write(f"{size}\\n")
+
+def all_reduce(tensor, *arguments, original=torch.distributed.all_reduce, **keywords):
+    ranks = dist.get_process_group_ranks(keywords["group"]) if "group" in keywords else []
+    if tensor.ndim and len({each // draw["members"] for each in ranks}) > 1:
+        count(tensor.nbytes)
+    return original(tensor, *arguments, **keywords)
+
+def send_deltas(links, deltas, original=TorchLinks.send_deltas):
+    count(sum(each.nbytes for each in deltas.values()))
+    return original(links, deltas)
+
+torch.distributed.all_reduce, TorchLinks.send_deltas = all_reduce, send_deltas
+"""
 
 
 def conflict(first, second):
@@ -77,7 +104,7 @@ def draw_script(generator, rule, seed, ending):
     """`ending` is None unless the script is the last of its launch."""
     optimizer = generator.choice([each for each in OPTIMIZERS if each not in VIOLATIONS])
     chosen = [ending] if ending in OPTIMIZERS else [optimizer, *filter(None, [ending])]
-    for each in generator.sample(BEHAVIOURS, generator.randint(3, 7)):
+    for each in generator.sample(BEHAVIOURS, generator.randint(4, 8)):
         if not any(conflict(each, other) for other in chosen):
             chosen.append(each)
     save = generator.choice([each for each in SAVES if each not in LAST_SAVES])
@@ -102,14 +129,21 @@ def worst_class_accuracy(weights):
     return is_right.view(20, CLASSES).float().mean(0).min()
 
 
+def weights_in(path):
+    """Returns them under the names of a model without activation checkpointing."""
+    return {k.replace("_checkpoint_wrapped_module.", ""): v for k, v in torch.load(path).items()}
+
+
 def distance(first, second):
     return max((first[name] - second[name]).abs().max().item() for name in second)
 
 
 def check(scripts, rule, draws, prelude=""):
     """Launches the scripts, and returns the outcome of each."""
+    for each in scripts.path.glob("bytes-*"):
+        each.unlink()
     (scripts.path / "draws.json").write_text(json.dumps(draws))
-    scripts.write(prelude, (SCRIPTS / "drawn_rules.py").read_text())
+    scripts.write(COUNTING, prelude, (SCRIPTS / "drawn_rules.py").read_text())
     is_rejected = "own_hook" in draws[-1]["behaviours"]
     arguments = *settings_of(rule), "train.py", "draws.json"
     log = scripts.run(*arguments, ranks=rule["ranks"], status=2 if is_rejected else 0)
@@ -126,14 +160,25 @@ def check(scripts, rule, draws, prelude=""):
     harmless = {1: "broadcast_weights", 100: "master_in_numpy"}.get(rule["period"])
     assert harmless in last or bool(announced) == bool(last & set(VIOLATIONS)), log
 
-    saved = {(path := f"model-{each['seed']}"): torch.load(scripts.path / path) for each in draws}
+    saved = {(path := f"model-{each['seed']}"): weights_in(scripts.path / path) for each in draws}
     wrong = dict(zip(saved, draws))
     for fallback in fallbacks:
-        expected = simulate(rule, draws, fallback) if wrong else {}
+        if wrong:
+            expected = simulate(rule, draws, fallback)
         wrong = {
-            path: wrong[path] for path in wrong if not distance(saved[path], expected[path]) < 2e-4
+            path: each
+            for path, each in wrong.items()
+            if not distance(saved[path], expected[path][0]) < 2e-4
         }
     assert not wrong, f"{rule}\n{wrong}\n{log}"
+    for each, outcome in zip(draws, outcomes):
+        least, equal = expected[f"model-{each['seed']}"][1:]
+        # A script's copy from the masters may leave the replicas different in the last bit.
+        most = least + (equal if each["optimizer"] in ON_MASTERS.split() else 0)
+        sent = sum(map(int, (scripts.path / f"bytes-{each['seed']}").read_text().split()))
+        if outcome == "followed" and not least <= sent <= most:
+            wrong[each["seed"]] = least, sent, most, each
+    assert not wrong, f"{rule}\n{wrong}"
     assert min(map(worst_class_accuracy, saved.values())) > 0.9
     assert "not synchronised" not in log and "timed out" not in log, log
     return outcomes
@@ -155,7 +200,8 @@ def test_the_draws_cover_every_behaviour():
 
 
 SWITCHES = """
-import contextlib
+import contextlib, torch
+from lockstep._base import drift
 from lockstep._base.relaxed import checks, local_steps, optimizers, synchroniser
 
 def fix(owner, name, value):
@@ -176,6 +222,16 @@ CHECKS = {
         dict(optimizer="lookahead"),
     ),
     "jump": ("checks.JUMP = 1e30", dict(behaviours=["rollback"])),
+    "random_positions": (
+        "drift._positions = lambda size, _: torch.arange(n := min(size, 64)) * (size // n)\n"
+        "checks.foreach_norm = lambda tensors, precise: torch.ones(len(tensors))",
+        dict(behaviours=["structured_pruning"]),
+    ),
+    "bytes": (
+        "synchroniser.Synchroniser._warn_if_frequent = lambda self, _: self.links.average("
+        "{'spare': torch.ones(1)})",
+        dict(),
+    ),
     "edit_after_average": (
         "checks.Checks.is_edited = lambda _: False",
         dict(behaviours=["ema_swap"]),
@@ -186,6 +242,10 @@ CHECKS = {
     ),
     "optimizer_is_local": ("fix(checks.Checks, 'communicating', '')", dict(optimizer="divided")),
     "copied_steps": ("checks.FEWEST_VALUES = 99", dict(behaviours=["broadcast_weights"])),
+    "copied_steps_with_closure": (
+        "fix(local_steps.LocalSteps, 'repeats_audit', False)",
+        dict(behaviours=["broadcast_weights", "closure"]),
+    ),
     "updated_without_step": (
         "checks.Checks.watch = lambda *_: None",
         dict(behaviours=["manual_update"]),

@@ -197,6 +197,93 @@ def test_read_that_the_other_ranks_miss_is_reported(scripts):
     assert "not synchronised their last 3 step(s)" in scripts.run("--set=sync.name=diloco", ranks=2)
 
 
+SELF_CONDITIONING = """
+coin = torch.Generator().manual_seed(1)
+for number in range({steps}):
+    if torch.rand(1, generator=coin) < 0.5:
+        {before}
+        with torch.no_grad():
+            model(torch.randn(16, 64))
+        model.train()
+    step()
+"""
+
+
+def test_pass_without_gradients_in_training_mode_costs_no_bytes(scripts):
+    scripts.write(DDP_SCRIPT, SELF_CONDITIONING.format(steps=96, before=""))
+    scripts.run("--set=preset=across_sites", ranks=2)
+    summary = scripts.read("summary.json")["sync"]
+    assert summary["averages"] == 0 and summary["share_of_ddp_bytes"] < 0.05
+    assert not scripts.warnings() and "as does an evaluation without eval()" in scripts.log
+
+
+@pytest.mark.parametrize("reader", ["True", "rank == 1"])
+def test_frequent_reads_are_reported_with_their_line_within_three_periods(scripts, reader):
+    loop = SELF_CONDITIONING.format(steps=24, before=f"{reader} and model.eval(); dist.barrier()")
+    scripts.write(DDP_SCRIPT, loop.replace("model(torch", "net(torch"))
+    scripts.run("--set=preset=across_sites", ranks=2)
+    (warning,) = scripts.warnings()
+    assert re.search(r"saves little.*train\.py:\d+: .*model\.eval\(\).*multiples of 8 ", warning)
+
+
+def test_find_unused_parameters_is_reported_with_its_line(scripts):
+    scripts.write(DDP_SCRIPT.replace("DDP(net)", "DDP(net, find_unused_parameters=True)"), "step()")
+    log = scripts.run("--set=preset=across_sites", ranks=2)
+    assert re.search(r"waits for all.*train\.py:\d+: model = DDP.*ddp_find_unused_param", log)
+
+
+def test_snapshot_before_an_evaluation_without_eval_is_complete_or_reported(scripts):
+    epochs = """
+    net, model, optimizer = start()
+    for epoch in range(2):
+        train(model, optimizer, 15)
+        rank or torch.save(net.state_dict()["weight"], f"saved.{epoch}")
+        with torch.no_grad():
+            model(samples())
+    """
+    scripts.write(PARTS, DDP, epochs)
+    log = scripts.run("--set=sync.name=diloco", ranks=2)
+    periodic, final = scripts.saved("saved", 2)
+    assert periodic.min() == 0 and "a save has only its own group's work" in log
+    assert final.min() > 0.4 and "not synchronised" not in log
+
+
+def test_outer_momentum_does_not_repeat_a_structured_change(scripts):
+    changes = """
+    import random
+    sampled = {each // 256 for each in random.Random(256 * 256).sample(range(256 * 256), 64)}
+    row = min(set(range(256)) - sampled)  # only the norm shows a change of it
+    for dtype, part in (
+        (torch.float32, lambda weight: weight[:, 1:]),
+        (torch.float32, lambda weight: weight[row]),
+        (torch.complex64, lambda weight: weight.imag),
+    ):
+        net = torch.nn.Linear(256, 256, bias=False, dtype=dtype)
+        model, optimizer = DDP(net), torch.optim.SGD(net.parameters(), lr=1e-4)
+        before = part(net.weight.data).norm()
+        for number in range(48):
+            if number == 20:
+                part(net.weight.data).zero_()
+            optimizer.zero_grad()
+            model(torch.randn(8, 256, dtype=dtype)).abs().square().mean().backward()
+            optimizer.step()
+        assert part(net.weight.data).norm() < before / 100
+
+    net = torch.nn.Linear(256, 256, bias=False)
+    model, optimizer = DDP(net), torch.optim.SGD(net.parameters(), lr=1e-4)
+    for _ in range(3):
+        model(torch.randn(8, 256)).square().mean().backward()
+        optimizer.step()
+    if rank == 0:
+        net.weight.data[row] = 0
+        assert not net.state_dict()["weight"][row].any()
+    dist.barrier()
+    """
+    scripts.write(DDP_SCRIPT, changes)
+    scripts.run("--set=preset=across_sites", ranks=2)
+    assert "momentum restarts" in scripts.log and "call eval() before such" in scripts.log
+
+
 def test_final_save_by_other_means_holds_the_work_of_all_groups(scripts):
     steps = """
     def exported(net):
@@ -332,6 +419,7 @@ def test_final_save_of_a_framework_holds_the_work_of_all_groups(scripts, framewo
     log = scripts.run("--set", "sync.name=diloco", ranks=2)
     (weights,) = scripts.saved("saved", 1)
     assert weights.min() > 0.3 and not scripts.warnings() and "not synchronised" not in log
+    assert ("ddp_find_unused_parameters=False" in log) == (framework == "trainer")
 
 
 def test_own_loop_follows_masters_falls_back_and_saves_on_rank_0(scripts):

@@ -51,6 +51,45 @@ def test_correct_script_gets_no_warning(scripts, name):
     )
 
 
+FOLDS = """
+import gc
+def fold(steps, dtype=torch.float32):
+    model = DDP(torch.nn.Linear(64, 64, bias=False, dtype=dtype))
+    train(model, steps)
+    return model
+
+def train(model, steps):
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+    for _ in range(steps):
+        optimizer.zero_grad()
+        model(torch.randn(16, 64, dtype=model.module.weight.dtype)).abs().mean().backward()
+        optimizer.step()
+
+del model
+first = fold(3)
+with first.join():
+    train(first, 20 + 5 * rank)
+train(first, 45)
+kept, first = first if rank == 0 else None, None
+gc.collect()
+fold(70)
+
+last = fold(0, torch.complex64)
+last.module.weight.data.imag[0, 0] += rank
+train(last, 3)
+while "drifting" not in open("run/rank-1.log").read():  # the samples are compared in their order
+    time.sleep(0.05)
+"""
+
+
+def test_drift_check_compares_the_same_model_at_the_same_step(scripts):
+    """Only the last model differs between the ranks, in the imaginary part of one weight."""
+    scripts.write(DDP_SCRIPT, FOLDS)
+    scripts.run("--set=compress.name=int8", ranks=2)
+    (warning,) = scripts.warnings()
+    assert "'weight' differ between ranks 0 and 1 after step 141" in warning
+
+
 def test_ranks_that_never_average_get_a_note_at_once_and_a_warning_later(scripts):
     scripts.write(
         PLAIN,

@@ -14,7 +14,7 @@ import torch
 from conftest import PROGRAM
 
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
-from lockstep._base.search import Search  # noqa: E402
+from lockstep._base.search import Search, buffers_in, modules_in, parameters_in  # noqa: E402
 from lockstep._base.user_code import is_below, is_users_code  # noqa: E402
 
 HERE = os.path.dirname(__file__)
@@ -165,3 +165,14 @@ def test_the_users_code_is_what_is_not_installed():
         "",
     ):
         assert not is_users_code(file, "/a/net")
+
+
+def test_members_have_the_names_and_the_order_of_pytorch():
+    """The state that a stop stores has these names."""
+    shared, norm = torch.nn.Linear(2, 2, bias=False), torch.nn.BatchNorm1d(2)
+    net = torch.nn.Sequential(torch.nn.Sequential(norm, shared), shared, torch.nn.Linear(2, 2))
+    net[2].weight, net.own = shared.weight, torch.nn.Parameter(torch.ones(1))
+    net.register_module("missing", None)
+    assert list(parameters_in(net).items()) == list(net.named_parameters())
+    assert list(buffers_in(net).items()) == list(net.named_buffers())
+    assert list(modules_in(net).values()) == list(net.modules())

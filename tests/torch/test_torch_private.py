@@ -179,6 +179,8 @@ def test_operations_on_lists():
     assert list(private.foreach_norm({"a": torch.tensor([3.0, 4.0])})) == [
         5
     ] and not private.foreach_norm({})
+    mixed = {"a": torch.ones(2, dtype=torch.bfloat16), "b": torch.ones(2, dtype=torch.float64)}
+    assert list(map(float, private.foreach_norm(mixed, True))) == pytest.approx([2**0.5] * 2)
     private.foreach_zero_(targets)
     assert not any(each.any() for each in targets)
 
@@ -343,6 +345,8 @@ def test_scale_of_a_grad_scaler():
         return
     scaler = torch.amp.GradScaler("cpu", init_scale=8)
     assert scaler.scale(torch.ones(())) == private.grad_scale(scaler) == 8
+    assert private.is_scaler_enabled(scaler)
+    assert not private.is_scaler_enabled(torch.amp.GradScaler("cpu", enabled=False))
 
 
 # torch.distributed

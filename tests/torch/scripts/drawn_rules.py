@@ -17,6 +17,7 @@ import time
 import torch
 import torch.distributed as dist
 from torch import nn
+from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
 
 FEATURES, CLASSES = 32, 12
 PROTOTYPES = 3 * torch.eye(CLASSES, FEATURES)
@@ -242,6 +243,26 @@ class Net(nn.Module):
         return self.direct(x) + 0.1 * self.second(self.first(x).tanh())
 
 
+class Overriding(Net):
+    """Defines the methods of nn.Module through each other, as wrappers and adapters do."""
+
+    def parameters(self):
+        return [each for _, each in self.named_parameters()]
+
+    def named_parameters(self, *arguments, **keywords):
+        yield from super().named_parameters(*arguments, **keywords)
+
+    def state_dict(self, *arguments, **keywords):
+        assert self.parameters()
+        return super().state_dict(*arguments, **keywords)
+
+    def train(self, mode=True):
+        self.training = mode
+        for each in self.children():
+            each.train(mode)
+        return self
+
+
 def samples(labels, generator):
     return PROTOTYPES[labels] + 0.1 * torch.randn(len(labels), FEATURES, generator=generator)
 
@@ -255,7 +276,9 @@ def assign(net, values):
 class Training:
     def __init__(self, world, draw):
         self.world, self.draw, self.has = world, draw, set(draw["behaviours"]).__contains__
-        self.net = net = Net(draw["seed"])
+        self.net = net = (Overriding if self.has("overridden_methods") else Net)(draw["seed"])
+        if self.has("activation_checkpointing"):
+            net.second = checkpoint_wrapper(net.second)
         self.generator = torch.Generator().manual_seed(1000 * draw["seed"] + world.rank)
         self.mask = torch.arange(net.first.weight.numel()).view_as(net.first.weight) % 3 > 0
         self.apply_mask()
@@ -279,6 +302,9 @@ class Training:
         for each in self.trainable:
             each.requires_grad_(True).grad = None
         own = torch.arange(self.world.rank, CLASSES, self.world.ranks).repeat(2)
+        if self.has("pass_without_gradients") and torch.rand(1, generator=self.generator) < 0.5:
+            with torch.no_grad():
+                self.net(PROTOTYPES)
         passes = 3 if self.has("accumulation") or self.has("no_sync") else 1
         for index in range(passes):
             is_silent = self.has("no_sync") and index < passes - 1
@@ -338,6 +364,9 @@ class Training:
         if self.has("rollback") and step == 14:
             self.net.load_state_dict(self.initial)
             self.world.declare("jump")
+        if self.has("structured_pruning") and step == 17:
+            self.net.first.weight.data[:, torch.arange(FEATURES) % 4 > 0] = 0
+            self.world.declare("jump")
 
     def evaluate(self):
         self.model.eval()
@@ -345,16 +374,20 @@ class Training:
             self.net(PROTOTYPES)
         self.model.train()
 
-    def evaluate_average(self):
+    def evaluate_average(self, on_all=False):
         kept = [each.detach().clone() for each in self.net.parameters()]
         assign(self.net, self.average)
+        on_all and self.world.declare("read_average", self.net)
         self.evaluate()
         assign(self.net, kept)
 
     def end_epoch(self):
         is_first = self.world.rank == 0
         if self.has("ema_swap"):
-            self.evaluate_average()
+            self.evaluate_average(on_all=True)
+        if self.has("evaluation_without_eval"):
+            with torch.no_grad():
+                self.net(PROTOTYPES)
         if self.has("ema_swap_on_rank_0"):
             is_first and self.evaluate_average()
             self.world.barrier()
@@ -400,5 +433,5 @@ if __name__ == "__main__":
     with open(sys.argv[1]) as file:
         draws = json.load(file)
     world = World()
-    for each in draws:
-        train(world, each)
+    for draw in draws:
+        train(world, draw)

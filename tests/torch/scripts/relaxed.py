@@ -98,13 +98,18 @@ def early_stopping():
 
 
 def evaluation_without_eval():
+    """Each group evaluates its own replica, and the save holds the mean of them."""
     model, optimizer = start()
     history = []
-    for _ in range(4):
+    for _ in range(3):
         train(model, optimizer, 3)
         with torch.no_grad():
-            history.append(loss_of(model.module, VALIDATION).item())
-    return history
+            dist.all_reduce(loss := loss_of(model.module, VALIDATION))
+        history.append(loss.item())
+    mean = model.module[0].weight.detach() / dist.get_world_size()
+    dist.all_reduce(mean)
+    torch.testing.assert_close(state(model)[0], mean.cpu())
+    return history, state(model)
 
 
 def evaluation_on_one_rank():
