@@ -221,7 +221,7 @@ class World:
 
 
 def simulate(rule, draws, fallback=None):
-    """Returns the saved weights and Rule's two counts of bytes for all groups, by the weights' paths."""
+    """Returns the saved weights and Rule's two counts of bytes for all groups, by path."""
     ranks = rule["ranks"]
     shared = Rule(rule, fallback), threading.Barrier(ranks), [None] * ranks
 

@@ -1,5 +1,5 @@
-"""Drawn scripts under a rule have three outcomes: the oracle's model and bytes, DDP's model after an
-announced fallback, or a rejection before the first update.
+"""Drawn scripts under a rule have three outcomes: the oracle's model and bytes, DDP's model after
+an announced fallback, or a rejection before the first update.
 
 The scripts of a launch share its rule. Only the last one may end the rule or the job.
 """

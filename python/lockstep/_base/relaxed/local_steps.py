@@ -81,7 +81,7 @@ class LocalSteps(Synchroniser):
             return
         if not (optimizer in self.optimizers.known or any(entries)):
             self._begin_model()
-        elif has_closure and self.repeats_audit:
+        elif self.repeats_audit:
             self.repeats_audit = False
             self.synchronise(Reason.AUDIT)
         with without_autograd():

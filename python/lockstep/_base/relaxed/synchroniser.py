@@ -193,8 +193,7 @@ class Synchroniser:
         elif Reason.PERIOD in reasons:
             self._end_period(statuses, survey)
         elif self._average(survey):
-            if self.state is State.APART:
-                self._warn_if_frequent(max(each.line for each in statuses))
+            self._warn_if_frequent(max(each.line for each in statuses))
         elif reasons == {Reason.STEP}:
             self.transition(Event.STAYED_EQUAL)
             if self.state is State.SYNCHRONOUS:
@@ -246,7 +245,8 @@ class Synchroniser:
         """Records an average, and warns if those for reads defeat the rule."""
         period, earlier = self.rule.period, self.averaged_at.get(line, [])
         last = self.averaged_at[line] = sorted({*earlier, self.steps})[-FREQUENT_AVERAGES:]
-        if len(last) == FREQUENT_AVERAGES and last[-1] - last[0] <= (len(last) - 1) * period:
+        is_often = len(last) == FREQUENT_AVERAGES and last[-1] - last[0] <= (len(last) - 1) * period
+        if is_often and self.state is State.APART:
             self.warn(
                 "the rule saves little, because each read of the model averages the replicas "
                 f"without compression, as at {line}; call eval() or save more rarely, or only at "
