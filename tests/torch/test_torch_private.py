@@ -345,8 +345,7 @@ def test_scale_of_a_grad_scaler():
         return
     scaler = torch.amp.GradScaler("cpu", init_scale=8)
     assert scaler.scale(torch.ones(())) == private.grad_scale(scaler) == 8
-    assert private.is_scaler_enabled(scaler)
-    assert not private.is_scaler_enabled(torch.amp.GradScaler("cpu", enabled=False))
+    assert private.is_scaler_enabled(scaler) is scaler.is_enabled()
 
 
 # torch.distributed

@@ -213,7 +213,7 @@ def _bytes_of(tensors: Iterable[Any], device: torch.device, seen: set[int]) -> i
 
 def _model_state(device: torch.device) -> list[int]:
     """Returns the bytes of this process's weights, gradients and optimizer states on the device."""
-    parameters, buffers, states = [], [], []
+    parameters, buffers, states = list[Any](), list[Any](), list[Any]()
     for each in gc.get_objects():
         # The attributes "training" and "state" exist once the constructor has run.
         if issubclass(type(each), torch.nn.Module) and "training" in vars(each):
