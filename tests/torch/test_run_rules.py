@@ -282,7 +282,9 @@ def test_rank_that_evaluates_while_the_others_poll_a_file_does_not_hang(scripts)
 def test_modules_that_override_their_parameters_can_be_saved(scripts):
     saves = """
     from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
-    from torch.distributed.checkpoint.state_dict import get_state_dict
+    get_state_dict = lambda model, _: [model.state_dict()]
+    if torch.__version__ >= "2.2":
+        from torch.distributed.checkpoint.state_dict import get_state_dict
     class Own(torch.nn.Sequential):
         def parameters(self, recurse=True):
             return (each for _, each in self.named_parameters())

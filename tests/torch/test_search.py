@@ -11,6 +11,7 @@ import types
 import numpy as np
 import pytest
 import torch
+from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
 from conftest import PROGRAM
 
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
@@ -176,3 +177,6 @@ def test_members_have_the_names_and_the_order_of_pytorch():
     assert list(parameters_in(net).items()) == list(net.named_parameters())
     assert list(buffers_in(net).items()) == list(net.named_buffers())
     assert list(modules_in(net).values()) == list(net.modules())
+    for wrapped in checkpoint_wrapper(net), torch.nn.Sequential(checkpoint_wrapper(net)):
+        assert list(parameters_in(wrapped)) == list(dict(wrapped.named_parameters()))
+        assert list(buffers_in(wrapped)) == list(dict(wrapped.named_buffers()))

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
-from .torch_private import own_buffers, own_modules, own_parameters
+from .torch_private import CHECKPOINTED, own_buffers, own_modules, own_parameters
 from .user_code import is_users_code
 
 MOST_OBJECTS = 100_000  # bounds the time of a search
@@ -157,9 +157,13 @@ def modules_in(root: nn.Module) -> dict[str, nn.Module]:
 
 def _members(root: nn.Module, own: Callable[[nn.Module], Mapping[str, Any]]) -> dict[str, Any]:
     found: dict[int, tuple[str, Any]] = {}
+    # The named_parameters() of such a wrapper omits this part of the names.
+    hidden = (
+        f"{CHECKPOINTED}." if own is own_parameters and CHECKPOINTED in own_modules(root) else ""
+    )
     for prefix, module in modules_in(root).items():
         for name, each in own(module).items():
-            found.setdefault(id(each), (prefix + name, each))
+            found.setdefault(id(each), (prefix.replace(hidden, "") + name, each))
     return {name: each for name, each in found.values() if each is not None}
 
 

@@ -224,6 +224,9 @@ def worker_processes(frame: FrameType) -> list[BaseProcess]:
 COMPILED_PREFIX = "_orig_mod."  # what the wrapper adds to the names of parameters
 
 
+CHECKPOINTED = "_checkpoint_wrapped_module"  # the child of a checkpoint_wrapper()
+
+
 def original_module(module: nn.Module) -> nn.Module:
     """Returns the module without the wrapper of torch.compile."""
     return getattr(module, "_orig_mod", module)
