@@ -311,11 +311,12 @@ def test_lockstep_calls_no_method_that_the_script_overrides(scripts, setting):
             return getattr(kind.__base__, name)(self, *arguments, **keywords)
         setattr(kind, name, method)
     WALKS = "parameters modules named_modules children buffers named_buffers is_enabled".split()
-    Own, Scaler = type("Own", (torch.nn.Sequential,), {}), type("S", (torch.amp.GradScaler,), {})
+    amp = torch.amp if torch.__version__ >= "2.3" else torch.cuda.amp
+    Own, Scaler = type("Own", (torch.nn.Sequential,), {}), type("S", (amp.GradScaler,), {})
     for name in WALKS:
         override(Scaler if name == "is_enabled" else Own, name)
     model = DDP(net := Own(*net, torch.nn.BatchNorm1d(64)))
-    optimizer, scaler = torch.optim.SGD(net.parameters(), lr=0.1), Scaler("cpu")
+    optimizer, scaler = torch.optim.SGD(net.parameters(), lr=0.1), Scaler("cpu") if amp is torch.amp else Scaler()
     for _ in range(11):
         scaler.scale(model(torch.randn(4, 64)).square().mean()).backward()
         scaler.step(optimizer), scaler.update(), optimizer.zero_grad()
