@@ -34,7 +34,7 @@ cxxopts::Options predict_usage() {
        cxxopts::value<double>())  //
       ("encoding", "character encoding of tables and text, e.g. windows-1252",
        cxxopts::value<std::string>()->default_value("auto"))  //
-      ("delimiter", "column delimiter of tables: comma, semicolon, tab or pipe",
+      ("delimiter", "column delimiter of tables: comma, semicolon, tab, pipe or space",
        cxxopts::value<std::string>()->default_value("auto"))  //
       ("decimal", "decimal separator of tables: point or comma",
        cxxopts::value<std::string>()->default_value("auto"))                                          //

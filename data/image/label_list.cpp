@@ -61,7 +61,6 @@ LabelRows split_label_rows(const std::string& path, const std::string& encoding,
       if (std::ssize(cells) - std::ranges::count(cells, std::string()) < 2) continue;
       // A lone "#" is the header of a column of row numbers.
       if (cells[0].starts_with('#') && (cells[0] != "#" || delimiter == ' ')) continue;
-      if (delimiter == ' ') std::erase(cells, std::string());
       if (std::ranges::any_of(cells, std::cref(exists))) ++result.matches;
       result.rows.push_back({cells, reader.row()});
     }

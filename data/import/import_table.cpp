@@ -35,11 +35,12 @@ constexpr Setting kTableOwnSettings[] = {
      "numeric columns to treat as categorical, such as codes or months"},
     {"most_categories", SettingType::integer, "100",
      "maximum number of categories per column; columns with more are dropped", "[1,1000]"},
+    {"missing", SettingType::texts, "[]", "codes of missing values in all columns, such as -9999"},
     {"header", SettingType::text, "auto", "whether the table has a header row", "auto|yes|no"},
     {"last_row", SettingType::text, "auto",
      "whether the last row is a sample, or holds totals and is left out; auto: from its sums and its label",
      "auto|sample|totals"},
-    {"delimiter", SettingType::text, "auto", "column delimiter", "auto|comma|semicolon|tab|pipe"},
+    {"delimiter", SettingType::text, "auto", "column delimiter", "auto|comma|semicolon|tab|pipe|space"},
     {"decimal", SettingType::text, "auto", "decimal separator", "auto|point|comma"},
     {"encoding", SettingType::text, "auto",
      "text encoding: utf-8, windows-1252, utf-16, ...; auto: from the byte-order mark, otherwise utf-8"},
@@ -52,7 +53,8 @@ TableFormat table_format_of(const Options& settings) {
           .delimiter = settings.text("delimiter"),
           .header = settings.text("header"),
           .decimal = settings.text("decimal"),
-          .last_row = settings.text("last_row")};
+          .last_row = settings.text("last_row"),
+          .missing = settings.texts("missing")};
 }
 
 TableColumnOptions wishes_of(const Options& settings) {
@@ -131,7 +133,10 @@ void write_facts(SetWriter& writer, const TableSchema& schema) {
   writer.fact("class_names", names);
 }
 
-void note_totals(SetWriter& writer, const TableSurvey& survey) {
+void note_skipped(SetWriter& writer, const TableSurvey& survey) {
+  if (const std::int64_t header = survey.layout.header_row; survey.layout.comments > 0)
+    writer.note(fmt::format("'{}': the leading rows with '#' are not samples; {}", survey.path,
+                            header > 0 ? fmt::format("row {} is the header", header) : "there is no header"));
   const std::vector<std::int64_t>& rows = survey.summary_rows;
   if (rows.size() == 1)
     writer.note(fmt::format("'{}', row {} holds totals, and is left out; --last-row sample keeps it",
@@ -163,12 +168,12 @@ Written import_table(const Options& settings) {
                               std::ssize(schema.target.words), schema.target.words, settings);
   SetWriter writer(settings);
   for (const std::string& note : notes) writer.note(note);
-  note_totals(writer, survey);
+  note_skipped(writer, survey);
   TableWriter table(writer, schema);
   table.write("train", survey, trains);
   if (!test.empty()) {
     const TableSurvey test_survey = survey_table(test, table_format_of(settings), {wishes.target});
-    note_totals(writer, test_survey);
+    note_skipped(writer, test_survey);
     table.write("test", test_survey, [](std::int64_t) { return true; });
   } else if (drawn > 0) {
     table.write("test", survey, tests);

@@ -47,7 +47,9 @@ class Rows final : public UnlabelledSamples {
                                             {.encoding = form.encoding,
                                              .delimiter = form.delimiter,
                                              .header = schema_.named ? "yes" : "no",
-                                             .decimal = form.decimal},
+                                             .decimal = form.decimal,
+                                             .missing = schema_.missing,
+                                             .may_have_one_column = !schema_.named && schema_.columns == 2},
                                             wanted);
     TableEncoder encoder(schema_, survey);
     TableRows rows(path, survey.form, survey.layout);

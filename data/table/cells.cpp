@@ -10,8 +10,6 @@
 namespace lockstep::data {
 namespace {
 
-/// A longer cell is the rest of a file behind a quote that nobody closed.
-constexpr std::size_t kLongestCell = std::size_t{1} << 20;
 /// The widest table, of 100,000 columns, has 160 bytes for each cell.
 constexpr std::size_t kLongestRow = std::size_t{16} << 20;
 /// Empty cells take memory too. Tables have a lower limit with a message of its own.
@@ -24,7 +22,7 @@ CellReader::CellReader(const std::string& path, const std::string& encoding, cha
 
 void CellReader::reject_row(const std::string& excess) const {
   throw Error(Fault::data, fmt::format("'{}', row {}: the row {}", path_, row_, excess),
-              "check that it is a CSV or TSV file with one row per line");
+              "check that it is a table with one row per line, and that its quotes are balanced");
 }
 
 /// Whether a character is left; then buffer_[at_] is it.
@@ -41,40 +39,45 @@ bool CellReader::more() {
 }
 
 /// At the end of a cell.
-bool CellReader::at_stop() { return !more() || buffer_[at_] == delimiter_ || buffer_[at_] == '\n'; }
+bool CellReader::at_stop() {
+  return !more() || buffer_[at_] == delimiter_ || buffer_[at_] == '\n' ||
+         (delimiter_ == ' ' && buffer_[at_] == '\t');
+}
 
 void CellReader::skip_blanks() {
-  while (!at_stop() && (buffer_[at_] == ' ' || buffer_[at_] == '\t')) ++at_;
+  while (more() && (buffer_[at_] == ' ' || (buffer_[at_] == '\t' && delimiter_ != '\t'))) ++at_;
 }
 
 void CellReader::read_quoted(std::string& cell, std::size_t column) {
-  const std::int64_t row = row_;
-  for (++at_; cell.size() < kLongestCell && more();) {
+  for (++at_; more() && !(in_comments_ && buffer_[at_] == '\n');) {
     const char c = buffer_[at_++];
     if (c != '"') {
       cell += c;
     } else if (more() && buffer_[at_] == '"') {
       cell += buffer_[at_++];
     } else {
-      skip_blanks();
-      if (at_stop()) return;
+      if (delimiter_ != ' ') skip_blanks();
+      if (at_stop() || in_comments_) return;
       throw Error(
           Fault::data,
-          fmt::format("'{}', row {}, column {}: text follows the closing quote", path_, row, column + 1),
+          fmt::format("'{}', row {}, column {}: text follows the closing quote", path_, row_, column + 1),
           "escape a quote inside a quoted cell by doubling it");
     }
   }
+  if (in_comments_) return;
   throw Error(
       Fault::data,
-      fmt::format("'{}', row {}, column {}: the opening quote is never closed", path_, row, column + 1),
+      fmt::format("'{}', row {}, column {}: the opening quote is never closed", path_, row_, column + 1),
       "add the closing quote; for a literal quote, double it inside a quoted cell");
 }
 
 void CellReader::read_cell(std::string& cell, std::size_t column) {
   cell.clear();
   skip_blanks();
-  if (!at_stop() && buffer_[at_] == '"') return read_quoted(cell, column);
-  const std::array<char, 3> stops{delimiter_, '\n', '\0'};
+  if (column == 0 && more() && buffer_[at_] != '#' && buffer_[at_] != '\n') in_comments_ = false;
+  if (!at_stop() && buffer_[at_] == '"') read_quoted(cell, column);
+  if (at_stop()) return;
+  const std::array<char, 4> stops{delimiter_, '\n', delimiter_ == ' ' ? '\t' : '\0', '\0'};
   while (!at_stop()) {
     // strcspn() also stops at a NUL byte, which the next iteration takes as its first.
     const std::size_t count = 1 + std::strcspn(buffer_.c_str() + at_ + 1, stops.data());
@@ -92,6 +95,8 @@ bool CellReader::next(std::vector<std::string>& cells) {
     if (column == kMostCellsInRow) reject_row(fmt::format("has more than {} cells", kMostCellsInRow));
     if (cells.size() <= column) cells.emplace_back();
     read_cell(cells[column], column);
+    if (delimiter_ == ' ') skip_blanks();
+    if (delimiter_ == ' ' && more() && buffer_[at_] != '\n') continue;
     if (more() && buffer_[at_++] == delimiter_) continue;
     cells.resize(column + 1);
     return true;

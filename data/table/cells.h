@@ -1,4 +1,5 @@
 // Reads a CSV or TSV file row by row. Quoting follows RFC 4180; whitespace around cells is stripped.
+// The delimiter ' ' stands for any run of spaces and tabs.
 #pragma once
 
 #include <cstddef>
@@ -20,6 +21,8 @@ class CellReader {
   [[nodiscard]] bool next(std::vector<std::string>& cells);
   /// The 1-based number of the row last returned by next().
   [[nodiscard]] std::int64_t row() const noexcept { return row_; }
+  /// Whether that row and all before it are blank or begin with '#'. Quotes need not be balanced there.
+  [[nodiscard]] bool in_comments() const noexcept { return in_comments_; }
 
  private:
   [[nodiscard]] bool more();
@@ -36,6 +39,7 @@ class CellReader {
   std::size_t at_ = 0;
   std::size_t buffer_start_ = 0, row_start_ = 0;  ///< offsets in the text
   std::int64_t row_ = 0;
+  bool in_comments_ = true;
 };
 
 }  // namespace lockstep::data

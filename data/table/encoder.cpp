@@ -64,7 +64,7 @@ std::optional<TableEncoder::Place> TableEncoder::find(const TableColumn& column)
   const bool unnamed = !schema_.named && survey_.layout.header_row == 0;
   const bool lacks_target = unnamed && static_cast<std::int64_t>(names.size()) == schema_.columns - 1;
   if (lacks_target && &column == &schema_.target) return {};
-  std::size_t place = find_column(names, column.name);
+  std::size_t place = survey_.index.find(column.name);
   if (lacks_target)
     place = std::stoul(column.name) - 1 - (std::stoul(column.name) > std::stoul(schema_.target.name));
   if (place >= names.size()) return {};
@@ -122,7 +122,9 @@ std::optional<double> TableEncoder::target(const std::vector<std::string>& cells
   throw Error(Fault::data,
               fmt::format("'{}', row {}, column '{}': '{}' is not one of the {} classes", survey_.path, row,
                           schema_.target.name, excerpt(cell), schema_.target.words.size()),
-              "use only classes that occur in the training table");
+              cell.size() > kLongestSurveyedText
+                  ? fmt::format("a class name has at most {} bytes", kLongestSurveyedText)
+                  : "use only classes that occur in the training table");
 }
 
 std::vector<std::string> TableEncoder::notes() const {

@@ -9,21 +9,10 @@
 namespace lockstep::data {
 namespace {
 
-using OrderedJson = nlohmann::ordered_json;
+using JsonEvent = nlohmann::json::parse_event_t;
 
 constexpr std::size_t kLongestJsonRow = std::size_t{16} << 20;  ///< the same limit as for a row of a CSV file
 constexpr int kDeepestJsonRow = 32;
-
-void add_json_fields(const OrderedJson& object, const std::string& prefix, JsonRows::Fields& fields) {
-  for (const auto& [key, value] : object.items()) {
-    if (value.is_object())
-      add_json_fields(value, prefix + key + ".", fields);
-    else
-      fields.emplace_back(prefix + key, value.is_string() ? value.get<std::string>()
-                                        : value.is_null() ? ""
-                                                          : value.dump());
-  }
-}
 
 /// Returns `line` with NaN replaced, outside strings. Python writes NaN for a missing number, but JSON does
 /// not allow it.
@@ -35,7 +24,7 @@ std::string without_nan(std::string line) {
     } else if (line[at] == '"') {
       in_string = !in_string;
     } else if (!in_string && line[at] == 'N' && line.compare(at, 3, "NaN") == 0) {
-      line.replace(at, 3, "null");
+      line.replace(at, 3, "\"?\"");  // a missing value of the same length
     }
   }
   return line;
@@ -69,20 +58,32 @@ bool JsonRows::read_line(std::string& line) {
 bool JsonRows::next(Fields& fields) {
   for (std::string line; read_line(line);) {
     if (line.find_first_not_of(" \t") == std::string::npos) continue;
-    bool is_too_deep = false;
-    const auto within_depth = [&](int depth, OrderedJson::parse_event_t, const OrderedJson&) {
-      is_too_deep = is_too_deep || depth > kDeepestJsonRow;
-      return !is_too_deep;
+    fields.clear();
+    std::vector<std::string> keys;  // with those of the enclosing objects, by depth
+    int arrays = 0;                 // that are open
+    const auto collect = [&](int depth, JsonEvent event, const nlohmann::json& value) {
+      if (depth > kDeepestJsonRow)
+        throw Error(Fault::data,
+                    fmt::format("'{}', line {} nests more than {} levels", path_, row_, kDeepestJsonRow),
+                    "flatten the objects");
+      if (event == JsonEvent::array_start || event == JsonEvent::array_end)
+        arrays += event == JsonEvent::array_start ? 1 : -1;
+      if (arrays > 0 || depth == 0 || event == JsonEvent::object_start) return true;
+      keys.resize(static_cast<std::size_t>(depth));
+      if (event == JsonEvent::key)
+        keys.back() = (depth > 1 ? keys[keys.size() - 2] + "." : "") + value.get<std::string>();
+      else if (event != JsonEvent::object_end)
+        fields.emplace_back(keys.back(), value.is_string() ? value.get<std::string>()
+                                         : value.is_null() ? ""
+                                                           : value.dump());
+      return event == JsonEvent::key;  // the parser is slow with many members, so it keeps none
     };
-    const OrderedJson record = OrderedJson::parse(without_nan(line), within_depth, false);
-    if (!record.is_object() || is_too_deep)
+    if (!nlohmann::json::parse(without_nan(line), collect, false).is_object())
       throw Error(
           Fault::data, fmt::format("'{}', line {} is not a JSON object", path_, row_),
           fmt::format("write one object per line; to convert other JSON, run: python3 -c \"import pandas; "
                       "pandas.read_json('{}').to_csv('table.csv', index=False)\"",
                       path_));
-    fields.clear();
-    add_json_fields(record, "", fields);
     return true;
   }
   return false;

@@ -24,17 +24,32 @@ constexpr std::size_t kBytesSeen = 1 << 26;  ///< in memory, if the rows are hug
 constexpr std::size_t kMostAbove = 20;       ///< titles, dates and blank rows stand above the names
 constexpr std::size_t kMostColumns = 100'000;
 
-/// Commas last: they also part decimals and words.
-constexpr std::array<std::pair<std::string_view, char>, 4> kDelimiters{
-    {{"tab", '\t'}, {"semicolon", ';'}, {"pipe", '|'}, {"comma", ','}}};
+/// Commas and spaces last: they also part decimals and words.
+constexpr std::array<std::pair<std::string_view, char>, 5> kDelimiters{
+    {{"tab", '\t'}, {"semicolon", ';'}, {"pipe", '|'}, {"comma", ','}, {"space", ' '}}};
 
 bool is_blank(const Row& row) {
   return std::ranges::all_of(row, [](const std::string& cell) { return cell.empty(); });
 }
 
+/// Reads a number with this decimal separator if possible, and otherwise with the other one.
+std::optional<double> preferred_number(std::string_view cell, char decimal) {
+  const auto number = number_in(cell, decimal);
+  return number ? number : number_in(cell, decimal == '.' ? ',' : '.');
+}
+
+bool is_value(const std::string& cell) { return is_missing_cell(cell) || preferred_number(cell, '.'); }
+
 bool holds_all(const Row& row, const std::vector<std::string>& wanted) {
-  return std::ranges::all_of(wanted,
-                             [&](const std::string& name) { return find_column(row, name) < row.size(); });
+  if (wanted.empty() || wanted.size() > row.size()) return false;
+  const ColumnIndex index(row);
+  return std::ranges::all_of(wanted, [&](const std::string& name) { return index.find(name) < row.size(); });
+}
+
+/// A column's name in the forms of ColumnIndex.
+std::array<std::string, 3> name_forms(const std::string& name) {
+  const std::string visible = visible_form(name);
+  return {name, visible, to_lower_ascii(visible).erase(0, visible.find_first_not_of("# "))};
 }
 
 /// "3" of a table with at least three columns.
@@ -53,38 +68,73 @@ bool count_columns(const std::vector<std::string>& wanted, std::size_t columns) 
 struct Sight {
   char delimiter = ',';
   std::vector<Row> rows;
-  std::size_t width = 0;  ///< cells of most rows
-  double share = 0;       ///< rows that have as many
-  std::size_t named = 0;  ///< the row that holds all wanted names, from 1; 0: none
+  std::size_t width = 0;     ///< cells of most rows
+  double share = 0;          ///< rows that have as many
+  std::size_t named = 0;     ///< the row that holds all wanted names, from 1; 0: none
+  std::size_t comments = 0;  ///< see TableLayout
 
+  [[nodiscard]] bool has_full_header() const { return named > 0 && rows[named - 1].size() == width; }
+  /// Whether all commas of the first row are within numbers, as in "1,5  2,5  a".
+  [[nodiscard]] bool has_decimal_commas() const {
+    return width > 1 &&
+           std::ranges::all_of(rows[std::min(comments, rows.size() - 1)], [](const std::string& cell) {
+             return cell.find(',') == std::string::npos || (!cell.ends_with(',') && number_in(cell, ','));
+           });
+  }
   /// Better explains the file. `by_name`: a row that holds all wanted names tells.
   [[nodiscard]] bool beats(const Sight& other, bool by_name) const {
+    if (delimiter == ' ' && other.width > 1 && !(by_name && has_full_header()))
+      return !by_name && other.delimiter == ',' && share >= other.share && has_decimal_commas();
     if (by_name && (named > 0) != (other.named > 0)) return named > 0;
     if ((width > 1) != (other.width > 1)) return width > 1;
     return share > other.share;
   }
 };
 
+/// Comments, and titles in a table with spaces, can mention the wanted names. A later header replaces them.
+void find_named_row(Sight& sight, const std::vector<std::string>& wanted) {
+  for (std::size_t i = 0; i < std::min(sight.rows.size(), sight.comments + kMostAbove); ++i) {
+    const Row& row = sight.rows[i];
+    if (is_blank(row) || (i < sight.comments && row.size() != sight.width)) continue;
+    // "# 3 kind integer" describes a column, and does not name three.
+    const bool is_description = i < sight.comments && sight.delimiter == ' ' && is_value(row.front());
+    if (!is_description && (sight.named == 0 || std::ranges::none_of(row, is_value)) &&
+        holds_all(row, wanted))
+      sight.named = i + 1;
+    if (i >= sight.comments && sight.named > 0 && (sight.delimiter != ' ' || sight.has_full_header())) return;
+  }
+}
+
 Sight look(const std::string& path, const std::string& encoding, char delimiter,
            const std::vector<std::string>& wanted) {
   Sight sight{.delimiter = delimiter};
   CellReader reader(path, encoding, delimiter);
   std::map<std::size_t, std::size_t> widths;
-  std::size_t filled = 0, bytes = 0;
-  for (Row row; sight.rows.size() < kRowsSeen && bytes < kBytesSeen && reader.next(row);) {
+  std::size_t filled = 0, bytes = 0, marked = 0;
+  for (Row row; sight.rows.size() < marked + kRowsSeen && bytes < kBytesSeen && reader.next(row);) {
     for (const std::string& cell : row) bytes += sizeof(std::string) + cell.size();
     if (reader.row() == 1 && row.front() == "sep=") row.assign(1, "");
     sight.rows.push_back(row);
+    if (reader.in_comments()) marked = sight.rows.size();
     if (is_blank(row)) continue;
+    sight.width = row.size();  // in case that all rows begin with '#'
+    if (reader.in_comments()) continue;
     ++filled;
     ++widths[row.size()];
-    if (sight.named == 0 && sight.rows.size() <= kMostAbove && !wanted.empty() && holds_all(row, wanted))
-      sight.named = sight.rows.size();
   }
   for (const auto& [width, rows] : widths) {
     const double share = static_cast<double>(rows) / static_cast<double>(filled);
     if (share >= sight.share) std::tie(sight.width, sight.share) = std::pair(width, share);
   }
+  for (std::size_t i = 0; i < marked; ++i) {
+    Row& row = sight.rows[i];
+    // A full row that begins like "#id" or "#ff8000" is an ordinary one.
+    const bool is_ordinary =
+        row.size() == sight.width && row.front().size() > 1 && row.front()[1] != '#' && row.front()[1] != ' ';
+    if (!is_ordinary && !is_blank(row)) sight.comments = i + 1;
+    if (delimiter == ' ' && row.size() > sight.width && row.front().ends_with('#')) row.erase(row.begin());
+  }
+  find_named_row(sight, wanted);
   return sight;
 }
 
@@ -106,19 +156,18 @@ Sight find_sight(const std::string& path, const TableFormat& form, const std::ve
   std::optional<Sight> best;
   std::optional<Error> failure;
   for (const auto& [name, delimiter] : kDelimiters) {
+    if (delimiter == ' ' && (form.may_have_one_column || (best && by_name && best->has_full_header())))
+      continue;
     try {
       Sight sight = look(path, form.encoding, delimiter, wanted);
+      if (delimiter == ' ' && failure && sight.share < 1 && !sight.has_full_header()) continue;
       if (!best || sight.beats(*best, by_name)) best = std::move(sight);
     } catch (const Error& error) {  // quotes that only another delimiter explains
-      failure = error;
+      if (delimiter != ' ' || !failure) failure = error;
     }
   }
   if (failure && (!best || (best->width < 2 && best->named == 0))) throw Error(*failure);
   return *best;
-}
-
-bool is_value(const std::string& cell) {
-  return is_missing_cell(cell) || number_in(cell, '.') || number_in(cell, ',');
 }
 
 /// Whether the first full row names the columns: names are no numbers, and some cell below them is one.
@@ -136,11 +185,11 @@ bool first_row_names(const std::string& path, const Sight& sight, std::size_t fi
 
 std::vector<std::string> unique_names(const Row& row) {
   std::vector<std::string> names;
-  std::set<std::string> seen;
+  std::map<std::string, int> copies;
   for (std::size_t i = 0; i < row.size(); ++i) {
     const std::string name = row[i].empty() ? fmt::format("column {}", i + 1) : row[i];
     std::string own = name;
-    for (int again = 2; !seen.insert(own).second; ++again) own = fmt::format("{} ({})", name, again);
+    while (!copies.emplace(own, 1).second) own = fmt::format("{} ({})", name, ++copies[name]);
     names.push_back(own);
   }
   return names;
@@ -149,11 +198,14 @@ std::vector<std::string> unique_names(const Row& row) {
 /// The row of names, from 1; 0: there is none.
 std::size_t find_header(const std::string& path, const TableFormat& form, const Sight& sight,
                         const std::vector<std::string>& wanted) {
-  const auto full = std::ranges::find(sight.rows, sight.width, [](const Row& row) { return row.size(); });
-  const auto first = static_cast<std::size_t>(full - sight.rows.begin());
+  std::size_t first = std::min(sight.comments, sight.rows.size() - 1);
+  while (first + 1 < sight.rows.size() && sight.rows[first].size() != sight.width) ++first;
   const bool counted = count_columns(wanted, sight.width);
   if (form.header == "no") return 0;
   if (sight.named > 0 && (!counted || form.header == "yes")) return sight.named;
+  if (!counted && sight.comments > 0 && std::ranges::any_of(sight.rows[first], is_value) &&
+      sight.rows[sight.comments - 1].size() == sight.width)
+    return sight.comments;
   if (form.header == "yes" || !counted) return first + 1;
   return first_row_names(path, sight, first) ? first + 1 : 0;
 }
@@ -175,17 +227,25 @@ TableLayout json_layout(const std::string& path, const TableFormat& form) {
 
 }  // namespace
 
-std::size_t find_column(const std::vector<std::string>& names, std::string_view name) {
-  if (const std::size_t found = find_label(names, name); found < names.size()) return found;
-  const std::string small = to_lower_ascii(visible_form(name));
-  const auto is_it = [&](const std::string& each) { return to_lower_ascii(visible_form(each)) == small; };
-  if (std::ranges::count_if(names, is_it) != 1) return names.size();
-  return static_cast<std::size_t>(std::ranges::find_if(names, is_it) - names.begin());
+ColumnIndex::ColumnIndex(const std::vector<std::string>& names) : columns_(names.size()) {
+  for (std::size_t column = 0; column < columns_; ++column) {
+    const auto [exact, visible, caseless] = name_forms(names[column]);
+    places_[0].emplace(exact, column);
+    places_[1].emplace(visible, column);
+    if (!places_[2].emplace(caseless, column).second) places_[2][caseless] = columns_;
+  }
+}
+
+std::size_t ColumnIndex::find(const std::string& name) const {
+  const auto forms = name_forms(name);
+  for (std::size_t form = 0; form < forms.size(); ++form)
+    if (places_.at(form).contains(forms.at(form))) return places_.at(form).at(forms.at(form));
+  return columns_;
 }
 
 std::size_t selected_column(const std::string& path, const std::vector<std::string>& names,
                             const std::string& name) {
-  if (const std::size_t column = find_column(names, name); column < names.size()) return column;
+  if (const std::size_t column = ColumnIndex(names).find(name); column < names.size()) return column;
   if (counts_column(name, names.size())) return std::stoul(name) - 1;
   throw Error(Fault::data, fmt::format("'{}' has no column '{}'", path, excerpt(name)),
               did_you_mean(name, names));
@@ -201,7 +261,7 @@ TableLayout find_layout(const std::string& path, const TableFormat& form,
   if (sight.width > kMostColumns)
     throw Error(Fault::data, fmt::format("'{}' has {} columns", path, sight.width),
                 fmt::format("check --delimiter; at most {} columns are supported", kMostColumns));
-  TableLayout layout{.delimiter = sight.delimiter};
+  TableLayout layout{.delimiter = sight.delimiter, .comments = static_cast<std::int64_t>(sight.comments)};
   const std::size_t header = find_header(path, form, sight, wanted);
   layout.header_row = static_cast<std::int64_t>(header);
   if (header > 0) {
@@ -215,8 +275,9 @@ TableLayout find_layout(const std::string& path, const TableFormat& form,
 TableRows::TableRows(const std::string& path, const TableFormat& form, const TableLayout& layout)
     : path_(path),
       reader_(path, form.encoding, layout.delimiter),
-      skipped_(layout.header_row),
-      names_(layout.names) {
+      skipped_(std::max(layout.header_row, layout.comments)),
+      names_(layout.names),
+      form_(form) {
   if (!layout.is_json) return;
   json_.emplace(path, form.encoding);
   for (const std::string& name : names_) column_of_key_.emplace(name, column_of_key_.size());
@@ -233,7 +294,15 @@ bool TableRows::next_record(std::vector<std::string>& cells) {
 }
 
 bool TableRows::next(std::vector<std::string>& cells) {
-  if (json_) return next_record(cells);
+  if (!(json_ ? next_record(cells) : next_line(cells))) return false;
+  const char decimal = form_.decimal == "comma" ? ',' : '.';
+  for (const std::string& code : form_.missing)
+    for (const auto number = preferred_number(code, '.'); std::string & cell : cells)
+      if (cell == code || (number && preferred_number(unpadded_cell(cell), decimal) == number)) cell.clear();
+  return true;
+}
+
+bool TableRows::next_line(std::vector<std::string>& cells) {
   while (reader_.next(cells)) {
     if (row() <= skipped_ || is_blank(cells) || (row() == 1 && cells.front() == "sep=")) continue;
     while (cells.size() > names_.size() && cells.back().empty()) cells.pop_back();

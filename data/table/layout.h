@@ -1,11 +1,11 @@
-// Detects the delimiter and header row of a table. Handles semicolon-separated files, titles above the
-// header, and tables without a header.
+// Detects the delimiter and header row of a table. Handles semicolon-separated files, columns aligned with
+// spaces, titles and comments above the header, and tables without a header.
 #pragma once
 
+#include <array>
 #include <cstdint>
 #include <optional>
 #include <string>
-#include <string_view>
 #include <unordered_map>
 #include <vector>
 
@@ -16,11 +16,25 @@ namespace lockstep::data {
 
 /// Format options of a table; "auto" means detect.
 struct TableFormat {
-  std::string encoding = "auto";    ///< see TextFile
-  std::string delimiter = "auto";   ///< or comma, semicolon, tab, pipe
-  std::string header = "auto";      ///< or yes, no
-  std::string decimal = "auto";     ///< or point, comma
-  std::string last_row = "sample";  ///< what the last rows hold: "sample", "totals" or "auto"
+  std::string encoding = "auto";          ///< see TextFile
+  std::string delimiter = "auto";         ///< or comma, semicolon, tab, pipe, space
+  std::string header = "auto";            ///< or yes, no
+  std::string decimal = "auto";           ///< or point, comma
+  std::string last_row = "sample";        ///< what the last rows hold: "sample", "totals" or "auto"
+  std::vector<std::string> missing = {};  ///< codes of missing values; a number matches in any spelling
+  bool may_have_one_column = false;       ///< then spaces are no evidence of columns
+};
+
+/// Finds a column by its name. If no name is equal, it ignores invisible characters, and then letter case and
+/// a leading '#' if that is unambiguous. The result is the number of columns if there is none.
+class ColumnIndex {
+ public:
+  explicit ColumnIndex(const std::vector<std::string>& names = {});
+  [[nodiscard]] std::size_t find(const std::string& name) const;
+
+ private:
+  std::array<std::unordered_map<std::string, std::size_t>, 3> places_;  ///< by each of these forms
+  std::size_t columns_;
 };
 
 struct TableLayout {
@@ -28,12 +42,10 @@ struct TableLayout {
   std::int64_t header_row = 0;     ///< 0: no header, and the columns are named "1", "2", ...
   std::vector<std::string> names;  ///< unique: a second "x" becomes "x (2)", an unnamed one "column 3"
   bool is_json = false;            ///< JSON Lines, whose keys are the names
+  std::int64_t comments = 0;       ///< the rows up to the last leading comment, which may be the header
 };
 
-/// Index of a column, ignoring invisible characters, and case if that is unambiguous; names.size() if it is
-/// not found.
-[[nodiscard]] std::size_t find_column(const std::vector<std::string>& names, std::string_view name);
-/// The same for a name or a position from 1 that the user has given. Throws Fault::data if there is none.
+/// The column for a name or a position from 1 that the user has given. Throws Fault::data if there is none.
 [[nodiscard]] std::size_t selected_column(const std::string& path, const std::vector<std::string>& names,
                                           const std::string& name);
 
@@ -47,13 +59,14 @@ struct TableLayout {
 class TableRows {
  public:
   TableRows(const std::string& path, const TableFormat& form, const TableLayout& layout);
-  /// Like CellReader::next(), with one cell per column. Also throws Fault::data, with row and column, for a
-  /// row that is too short or too long.
+  /// Like CellReader::next(), with one cell per column, which is empty for a code of `form.missing`. Also
+  /// throws Fault::data, with row and column, for a row that is too short or too long.
   [[nodiscard]] bool next(std::vector<std::string>& cells);
   [[nodiscard]] std::int64_t row() const noexcept { return json_ ? json_->row() : reader_.row(); }
 
  private:
   [[nodiscard]] bool next_record(std::vector<std::string>& cells);
+  [[nodiscard]] bool next_line(std::vector<std::string>& cells);
 
   std::string path_;
   CellReader reader_;
@@ -61,6 +74,7 @@ class TableRows {
   std::unordered_map<std::string, std::size_t> column_of_key_;
   std::int64_t skipped_;
   std::vector<std::string> names_;
+  TableFormat form_;
 };
 
 }  // namespace lockstep::data

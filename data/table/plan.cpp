@@ -29,6 +29,7 @@ constexpr std::int64_t kFewestIdentifierRows = 20;
 constexpr std::int64_t kFewestUnnamedIdentifierRows = 100;
 
 constexpr std::size_t kMostDropNotes = 10;
+constexpr std::int64_t kFewestCodedCells = 3;  ///< a rarer value is an outlier
 
 enum class Identifier { no, possible, certain };
 
@@ -51,16 +52,15 @@ std::string look_of(const std::string& word) {
 class TablePlan {
  public:
   TablePlan(const TableSurvey& survey, const TableColumnOptions& wishes, std::vector<std::string>& notes)
-      : survey_(survey), wishes_(wishes), notes_(notes) {
-    for (const auto* list : {&wishes.columns, &wishes.leave_out, &wishes.categories})
-      for (const std::string& name : *list) (void)survey.column_index(name);
-  }
+      : survey_(survey), wishes_(wishes), notes_(notes) {}
 
   [[nodiscard]] TableSchema schema() {
     const std::size_t target = survey_.column_index(wishes_.target);
     TableSchema schema{.target = target_column(target),
                        .named = survey_.layout.header_row > 0,
-                       .columns = static_cast<std::int64_t>(survey_.columns.size())};
+                       .columns = static_cast<std::int64_t>(survey_.columns.size()),
+                       .missing = survey_.form.missing};
+    note_far_values(target);
     std::vector<std::string> dropped;
     for (std::size_t i = 0; i < survey_.columns.size(); ++i) {
       if (i == target || !wanted(survey_.columns[i].name)) continue;
@@ -71,9 +71,10 @@ class TablePlan {
         note_dates(survey_.columns[i]);
         note_units(survey_.columns[i]);
         note_identifier(i);
+        note_far_values(i);
         continue;
       }
-      if (lists(wishes_.columns, survey_.columns[i].name)) throw refused(survey_.columns[i], why);
+      if (columns_.contains(survey_.columns[i].name)) throw refused(survey_.columns[i], why);
       dropped.push_back(survey_.columns[i].name);
       if (dropped.size() <= kMostDropNotes)
         notes_.push_back(fmt::format("column '{}' is dropped: {}", dropped.back(), why));
@@ -89,14 +90,14 @@ class TablePlan {
   }
 
  private:
-  [[nodiscard]] bool lists(const std::vector<std::string>& names, const std::string& name) const {
-    const auto is_it = [&](const std::string& each) {
-      return survey_.layout.names[survey_.column_index(each)] == name;
-    };
-    return std::ranges::any_of(names, is_it);
+  /// The names as the table spells them.
+  [[nodiscard]] std::set<std::string> spelled(const std::vector<std::string>& names) const {
+    std::set<std::string> all;
+    for (const std::string& name : names) all.insert(survey_.layout.names[survey_.column_index(name)]);
+    return all;
   }
   [[nodiscard]] bool wanted(const std::string& name) const {
-    return !lists(wishes_.leave_out, name) && (wishes_.columns.empty() || lists(wishes_.columns, name));
+    return !leave_out_.contains(name) && (columns_.empty() || columns_.contains(name));
   }
   [[nodiscard]] Error refused(const ColumnSurvey& column, const std::string& why) const {
     return {Fault::data, fmt::format("'{}', column '{}': {}", survey_.path, column.name, why),
@@ -105,7 +106,7 @@ class TablePlan {
   }
   /// The decimal sign; 0: words.
   [[nodiscard]] char decimal(std::size_t place) const {
-    return lists(wishes_.categories, survey_.columns[place].name) ? '\0' : survey_.decimal_of(place);
+    return categories_.contains(survey_.columns[place].name) ? '\0' : survey_.decimal_of(place);
   }
   [[nodiscard]] const NumberSurvey& numbers(std::size_t place, char sign) const {
     return sign == ',' ? survey_.columns[place].comma : survey_.columns[place].point;
@@ -123,7 +124,7 @@ class TablePlan {
   /// conclusive: a sorted "year" and a repeating "store_id" can be features.
   [[nodiscard]] Identifier identifier(std::size_t place) const {
     const ColumnSurvey& column = survey_.columns[place];
-    if (lists(wishes_.columns, column.name) || lists(wishes_.categories, column.name)) return Identifier::no;
+    if (columns_.contains(column.name) || categories_.contains(column.name)) return Identifier::no;
     const char sign = decimal(place);
     const bool numeric = sign != '\0';
     const NumberSurvey& values = numbers(place, sign);
@@ -163,7 +164,7 @@ class TablePlan {
                          excerpt(*column.texts.begin()));
     }
     const bool counts = sign != '\0' && numbers(place, sign).counts_rows && column.missing == 0 &&
-                        !lists(wishes_.columns, column.name);
+                        !columns_.contains(column.name);
     if (counts && std::ranges::find(kRowNames, column.name) != kRowNames.end()) return "it is a row index";
     return identifier(place) == Identifier::certain ? "it is an identifier (list it in --columns to use it)"
                                                     : "";
@@ -182,6 +183,29 @@ class TablePlan {
                       column.name, excerpt(other->second), excerpt(word)));
       return;
     }
+  }
+
+  /// Such a value is often a code for "not measured". It is outside a range of ordinary values, and farther
+  /// from it than half its width, or than three times its width if the column has few values.
+  void note_far_values(std::size_t place) {
+    if (decimal(place) == '\0') return;
+    const auto& extremes = numbers(place, decimal(place)).extremes;
+    const std::vector<std::pair<double, std::int64_t>> all(extremes.begin(), extremes.end());
+    const double factor = survey_.columns[place].texts.size() > kMostCountedClasses ? 0.5 : 3;
+    for (std::size_t low = 0; 2 * low < all.size(); ++low)
+      for (std::size_t high = std::max(low + 1, all.size() / 2); high < all.size(); ++high) {
+        const auto is_gap = [&](std::size_t at) {
+          return at == 0 || at == all.size() ||
+                 all[at].first - all[at - 1].first > factor * (all[high].first - all[low].first);
+        };
+        for (std::size_t i = 0; i < all.size() && is_gap(low) && is_gap(high + 1); ++i)
+          if ((i < low || i > high) && all[i].second >= kFewestCodedCells &&
+              far_values_.size() < kMostDropNotes && far_values_.insert(all[i].first).second)
+            notes_.push_back(
+                fmt::format("column '{0}' has {1} in {2} cells, far from its other values: if that marks "
+                            "missing values, add --missing {1}",
+                            survey_.columns[place].name, number_text(all[i].first), all[i].second));
+      }
   }
 
   void note_dates(const ColumnSurvey& column) {
@@ -279,6 +303,9 @@ class TablePlan {
   const TableSurvey& survey_;
   const TableColumnOptions& wishes_;
   std::vector<std::string>& notes_;
+  std::set<std::string> columns_ = spelled(wishes_.columns), leave_out_ = spelled(wishes_.leave_out),
+                        categories_ = spelled(wishes_.categories);
+  std::set<double> far_values_;  ///< that have a note
 };
 
 }  // namespace

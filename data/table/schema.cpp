@@ -45,9 +45,9 @@ std::int64_t TableSchema::features() const noexcept {
 std::string TableSchema::to_text() const {
   Json columns_fed = Json::array();
   for (const TableColumn& column : inputs) columns_fed.push_back(column_json(column));
-  return Json{
-      {"inputs", columns_fed}, {"target", column_json(target)}, {"named", named}, {"columns", columns}}
-      .dump();
+  Json json{{"inputs", columns_fed}, {"target", column_json(target)}, {"named", named}, {"columns", columns}};
+  if (!missing.empty()) json["missing"] = missing;
+  return json.dump();
 }
 
 TableSchema TableSchema::from_text(const std::string& text, const std::string& origin) {
@@ -55,7 +55,8 @@ TableSchema TableSchema::from_text(const std::string& text, const std::string& o
   try {
     TableSchema schema{.target = column_of(stored.at("target")),
                        .named = stored.at("named").get<bool>(),
-                       .columns = stored.at("columns").get<std::int64_t>()};
+                       .columns = stored.at("columns").get<std::int64_t>(),
+                       .missing = stored.value("missing", std::vector<std::string>())};
     for (const Json& column : stored.at("inputs")) schema.inputs.push_back(column_of(column));
     return schema;
   } catch (const Json::exception&) {

@@ -26,9 +26,10 @@ struct TableColumn {
 
 struct TableSchema {
   std::vector<TableColumn> inputs;
-  TableColumn target;        ///< its categories are the classes, in label order
-  bool named = true;         ///< has a header; otherwise columns are matched by position
-  std::int64_t columns = 0;  ///< number of columns, including dropped ones
+  TableColumn target;                     ///< its categories are the classes, in label order
+  bool named = true;                      ///< has a header; otherwise columns are matched by position
+  std::int64_t columns = 0;               ///< number of columns, including dropped ones
+  std::vector<std::string> missing = {};  ///< see TableFormat
 
   [[nodiscard]] bool classifies() const noexcept { return !target.numbers(); }
   [[nodiscard]] std::int64_t features() const noexcept;

@@ -15,7 +15,7 @@
 namespace lockstep::data {
 namespace {
 
-constexpr std::size_t kLongestSurveyedText = 256;  ///< bytes of a cell that may be one of few texts
+constexpr std::ptrdiff_t kExtremes = 4;  ///< at each end, as a column can have several missing-value codes
 
 void add_number(NumberSurvey& numbers, const std::optional<double>& number, const std::string& cell,
                 std::int64_t row, bool measure) {
@@ -53,7 +53,6 @@ bool all_numbers(const ColumnSurvey& column, const NumberSurvey& numbers) {
   return column.cells > 0 && numbers.count == column.cells;
 }
 
-/// The sign that columns prove which can be read in one way only; 0: none does, or they disagree.
 char proven_decimal(const std::vector<ColumnSurvey>& columns) {
   bool point = false, comma = false;
   for (const ColumnSurvey& column : columns) {
@@ -78,6 +77,8 @@ void NumberSurvey::add(double number, bool measure) {
   sum += number;
   largest = std::max(largest, std::abs(number));
   nonzero += number != 0 ? 1 : 0;
+  ++extremes[number];
+  if (std::ssize(extremes) > 2 * kExtremes) extremes.erase(std::next(extremes.begin(), kExtremes));
   if (!measure) return;
   const double beyond = number - mean;
   mean += beyond / static_cast<double>(++measured);
@@ -89,7 +90,7 @@ double NumberSurvey::deviation() const {
 }
 
 std::size_t TableSurvey::column_index(const std::string& column) const {
-  const std::size_t place = find_column(layout.names, column);
+  const std::size_t place = index.find(column);
   if (place < layout.names.size()) return place;
   throw Error(Fault::data, fmt::format("'{}' has no column '{}'", path, excerpt(column)),
               did_you_mean(column, layout.names));
@@ -101,7 +102,7 @@ char TableSurvey::decimal_of(std::size_t column, char expected) const {
   const char told = form.decimal == "point" ? '.' : form.decimal == "comma" ? ',' : '\0';
   if (point && comma) {
     if (cells.differing_row == 0) return '.';
-    for (const char sign : {told, proven_decimal(columns), expected})
+    for (const char sign : {told, proven_decimal, expected})
       if (sign != '\0') return sign;
     throw Error(
         Fault::data,
@@ -148,7 +149,10 @@ TableSurvey survey_table(const std::string& path, const TableFormat& form,
   }
   while (!last.empty() && !is_summary(survey, last)) add_first();
   for (const NumberedRow& row : last) survey.summary_rows.push_back(row.number);
-  return survey;
+  survey.proven_decimal = proven_decimal(survey.columns);
+  if (form.missing.empty() || survey.form.decimal != "auto" || survey.proven_decimal != ',') return survey;
+  survey.form.decimal = "comma";  // which decides whether "999,000" is the code 999
+  return survey_table(path, survey.form, wanted, measured, target);
 }
 
 }  // namespace lockstep::data

@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <set>
 #include <string>
 #include <vector>
@@ -26,6 +27,7 @@ struct NumberSurvey {
   bool counts_rows = true;                    ///< 0, 1, 2, ... or 1, 2, 3, ...
   std::int64_t odd_row = 0;                   ///< row of the first non-numeric cell; 0: none
   std::string odd;
+  std::map<double, std::int64_t> extremes;  ///< the few lowest and highest values, with their cells
 
   void add(double number, bool measure);
   [[nodiscard]] double deviation() const;
@@ -43,6 +45,7 @@ struct ColumnSurvey {
   std::int64_t repeats = 0;     ///< cells that were already in `texts`, until it was full
 };
 inline constexpr std::size_t kMostTexts = 1000;
+inline constexpr std::size_t kLongestSurveyedText = 256;  ///< bytes of a class or category
 
 struct TableSurvey {
   std::string path;
@@ -51,6 +54,8 @@ struct TableSurvey {
   std::vector<ColumnSurvey> columns;
   std::int64_t rows = 0;
   std::vector<std::int64_t> summary_rows = {};  ///< the last rows, if they are left out as totals
+  ColumnIndex index = ColumnIndex(layout.names);
+  char proven_decimal = '\0';  ///< of the columns that can be read in one way only; 0: none, or they disagree
 
   /// Index of a column. Throws Fault::data, suggesting the closest name, if it is missing.
   [[nodiscard]] std::size_t column_index(const std::string& column) const;

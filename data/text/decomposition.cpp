@@ -22,7 +22,8 @@ struct CombiningRange {
 };
 
 // clang-format off
-constexpr std::array<ComposedWith, 71> kComposedCharacters{{
+constexpr std::array<ComposedWith, 75> kComposedCharacters{{
+    {0, u"\u00b5\u03bc\uffe0¢\uffe1£\uffe5¥\uffe6₩"}, {'f', u"\ufb00f"}, {'i', u"\ufb01f\ufb03\ufb00"}, {'l', u"\ufb02f\ufb04\ufb00"},
     {0x0000, u"\u0340\u0300\u0341\u0301\u0343\u0313\u0374ʹ\u037e;\u0387\u00b7\u1f71ά\u1f73έ\u1f75ή\u1f77ί"
              u"\u1f79ό\u1f7bύ\u1f7dώ\u1fbbΆ\u1fbeι\u1fc9Έ\u1fcbΉ\u1fd3ΐ\u1fdbΊ\u1fe3ΰ\u1febΎ\u1fee\u0385"
              u"\u1fef`\u1ff9Ό\u1ffbΏ\u1ffd\u00b4\u2126Ω\u212aK\u212bÅ\u2329\u3008\u232a\u3009"},
@@ -97,6 +98,11 @@ constexpr std::array<ComposedWith, 71> kComposedCharacters{{
              u"\u30d7\u30d5\u30da\u30d8\u30dd\u30db"},
 }};
 
+/// What the half-width characters from U+FF61 on stand for.
+constexpr std::u16string_view kHalfWidthKana =
+    u"。「」、・ヲァィゥェォャュョッーアイウエオカキクケコサシスセソタ"
+    u"チツテトナニヌネノハヒフヘホマミムメモヤユヨラリルレロワン\u3099\u309a";
+
 constexpr std::array<CombiningRange, 122> kCombiningRanges{{
     {0x0300, 0x0314, 230}, {0x0315, 0x0315, 232}, {0x0316, 0x0319, 220}, {0x031a, 0x031a, 232},
     {0x031b, 0x031b, 216}, {0x031c, 0x0320, 220}, {0x0321, 0x0322, 202}, {0x0323, 0x0326, 220},
@@ -150,6 +156,10 @@ void append_decomposed(std::u32string& text, char32_t c) {
     text += static_cast<char32_t>(0x1100 + index / (kVowels * kTails));
     text += static_cast<char32_t>(0x1161 + index / kTails % kVowels);
     if (index % kTails != 0) text += static_cast<char32_t>(0x11a7 + index % kTails);
+  } else if (c >= 0xff01 && c <= 0xff5e) {  // full-width ASCII
+    text += static_cast<char32_t>(c - 0xff01 + U'!');
+  } else if (c >= 0xff61 && c - 0xff61 < kHalfWidthKana.size()) {
+    text += kHalfWidthKana[c - 0xff61];
   } else if (const auto found = kParts.find(c); found != kParts.end()) {
     append_decomposed(text, found->second.first);
     if (found->second.second != 0) text += found->second.second;

@@ -1,4 +1,6 @@
 // Unicode normalisation form D, under which an accented letter equals its base followed by the accent.
+// Of form KD, it adds what keeps the meaning: width variants, Latin ligatures and the micro sign, but not
+// "m²".
 #pragma once
 
 #include <string>

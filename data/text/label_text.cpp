@@ -154,7 +154,7 @@ const std::string& LabelSpellings::preferred(const std::string& label) const {
 
 std::string LabelSpellings::difference() const {
   if (variant_.empty()) return {};
-  return fmt::format("'{}' and '{}' differ only in invisible characters or the encoding of accents",
+  return fmt::format("'{}' and '{}' differ only in invisible characters or Unicode form",
                      with_code_points(variant_), with_code_points(preferred(variant_)));
 }
 

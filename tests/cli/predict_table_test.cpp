@@ -71,6 +71,27 @@ TEST_F(Flats, numbers_are_predicted_in_their_own_units) {
   expect_refused(shell("$L predict " + file("run") + " " + file("few.jsonl")), 3, {"few.jsonl", "city"});
 }
 
+TEST_F(Flats, codes_of_missing_values_and_aligned_columns_hold_in_predict) {
+  train_on_table("--target dear --missing -9999");
+  write_text(file("a.dat"),
+             "# New flats\n# area rooms city\n  70 -9999.0 Oslo\n  70 -9998 Oslo\n  70 NA Oslo\n");
+  const auto rows = rows_of(answers(file("a.dat")));
+  ASSERT_EQ(rows.size(), 4U);
+  EXPECT_EQ(rows[1][4], rows[3][4]);
+  EXPECT_NE(rows[2][4], rows[3][4]);
+}
+
+TEST_F(Flats, the_words_of_a_single_column_are_not_split) {
+  std::string towns;
+  for (int i = 0; i < 200; ++i) towns += "New York,east\nNew Mexico,west\n";
+  write_text(file("flats.csv"), towns);
+  train_on_table("--target 2 --header no");
+  write_text(file("two.csv"), "New York\nNew Mexico\n");
+  const auto rows = rows_of(answers(file("two.csv")));
+  ASSERT_EQ(rows.size(), 3U);
+  EXPECT_EQ(rows[1][2] + rows[2][2], "eastwest");
+}
+
 TEST_F(Flats, a_table_imported_anew_counts_only_with_the_same_encoding) {
   train_on_table();
   const std::string other = file("other.h5"), import = "$L data import table --target dear --output " + other;

@@ -65,10 +65,10 @@ class DetectionTable {
   /// `lockstep predict` counts from 0 whatever the data does, and writes the name of each class next to it.
   [[nodiscard]] bool counts_from_zero(std::int64_t first_label) const {
     const std::vector<std::string> names = data::names_of_classes(set_, set_.classes());
-    const std::size_t name = data::find_column(layout_.names, "name");
+    const std::size_t name = index_.find("name");
     data::TableRows rows(path_, {}, layout_);
     for (std::vector<std::string> cells; rows.next(cells);) {
-      const double label = number_(cells[data::find_column(layout_.names, "class")]).value_or(-1);
+      const double label = number_(cells[index_.find("class")]).value_or(-1);
       if (label < 0 || label >= static_cast<double>(names.size())) continue;
       if (label < static_cast<double>(first_label)) return true;
       if (name < cells.size() && cells[name] == names[static_cast<std::size_t>(label)]) return true;
@@ -77,7 +77,7 @@ class DetectionTable {
   }
 
   [[nodiscard]] double number_in(const char* column) const {
-    const std::string& cell = cells_[data::find_column(layout_.names, column)];
+    const std::string& cell = cells_[index_.find(column)];
     if (const auto number = number_(cell)) return *number;
     throw invalid(fmt::format("{} is '{}', not a finite number", column, excerpt(cell)),
                   "correct or remove the row");
@@ -96,7 +96,7 @@ class DetectionTable {
 
   /// The samples among which the column "sample" counts. A file may have moved since the table was written.
   [[nodiscard]] const data::FileRange& file_of_row() {
-    const std::size_t column = data::find_column(layout_.names, "file");
+    const std::size_t column = index_.find("file");
     const std::string name = column < cells_.size() ? cells_[column] : "";
     if (const auto known = files_.find(name); known != files_.end()) return known->second;
     if (name.empty()) return files_[name] = {"", 0, set_.size()};
@@ -115,6 +115,7 @@ class DetectionTable {
   std::string path_;
   const data::Dataset& set_;
   data::TableLayout layout_;
+  data::ColumnIndex index_{layout_.names};
   data::TableRows rows_;
   data::TableNumbers number_;
   std::int64_t first_label_;

@@ -26,6 +26,13 @@ TEST(LabelText, accents_are_decomposed_as_by_python) {
   EXPECT_EQ(visible_form("\u30d1\ud55c\uac00"), "\u30cf\u309a\u1112\u1161\u11ab\u1100\u1161");
 }
 
+TEST(LabelText, width_variants_and_ligatures_are_decomposed_as_by_python) {
+  // unicodedata.normalize("NFKD", ...)
+  EXPECT_EQ(visible_form("\uff21\uff5a\uff10\uff01\uff5e"), "Az0!~");
+  EXPECT_EQ(visible_form("\uff8a\uff9f\uff9d\uff61"), "\u30cf\u309a\u30f3\u3002");
+  EXPECT_EQ(visible_form("\ufb01\ufb04\u00b5"), "fiffl\u03bc");
+}
+
 TEST(LabelText, visible_differences_remain) {
   const Texts labels{"a b",
                      "ab",

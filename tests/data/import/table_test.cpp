@@ -58,7 +58,9 @@ TEST(Table, numbers_are_standardised_and_words_are_a_one_among_zeros) {
 TEST(Table, every_form_gives_the_same_samples) {
   const Samples plain = import(kPlain);
   const std::string semicolons = "size;colour;kind\n1,5;red;a\n2,5;blue;b\n3,5;red;b\n2,5;blue;a\n";
-  std::string tabs = kPlain, windows;
+  std::string tabs = kPlain, spaces = kPlain, windows, many_comments;
+  std::ranges::replace(spaces, ',', ' ');
+  for (int line = 0; line < 150; ++line) many_comments += "# remark\n";
   std::ranges::replace(tabs, ',', '\t');
   for (const char c : std::string(kPlain)) windows += c == '\n' ? "\r\n" : std::string(1, c);
   const std::pair<const char*, std::string> forms[] = {
@@ -74,11 +76,20 @@ TEST(Table, every_form_gives_the_same_samples) {
       {"quotes and blanks",
        "\"size\", \"colour\", \"kind\"\n\"1.5\", red, \"a\"\n 2.5,\"blue\",b\n3.5,red ,b\n2.5,\"blue\",a\n"},
       {"numbers of rows", "id,size,colour,kind\n1,1.5,red,a\n2,2.5,blue,b\n3,3.5,red,b\n4,2.5,blue,a\n"},
+      {"aligned with spaces",
+       "  size  colour kind\n   1.5  red \t a \n   2.5 \"blue\"  b\n3.5 red b\n2.5 blue a\n"},
+      {"a title that names the target", "By kind\n" + spaces},
+      {"comments", "# 5\" pipes, \"by kind\n\n# a, b, kind\n" + std::string(kPlain)},
+      {"many comments", std::string(300, '#') + "\n" + many_comments + spaces},
+      {"names in a comment", "# kind is text\n# " + spaces},
+      {"names in a comment before others", "#" + spaces.substr(0, 17) + "# mm - -\n" + spaces.substr(17)},
+      {"names as numpy.savetxt writes them", "# " + std::string(kPlain)},
       {"names in capitals", "SIZE,COLOUR,KIND" + std::string(kPlain).substr(16)},
   };
   for (const auto& [name, text] : forms) EXPECT_EQ(import(text), plain) << name;
   EXPECT_EQ(import(std::string(kPlain).substr(17), {{"target", "3"}}), plain) << "no names";
   EXPECT_EQ(import(semicolons.substr(17), {{"target", "3"}}), plain) << "a cell of 3 is no name";
+  EXPECT_EQ(import("# a remark\n1,5 red a\n2,5 blue b\n3,5 red b\n2,5 blue a\n", {{"target", "3"}}), plain);
   EXPECT_NE(import("size,colour,kind\n1.5,red,a\n2.5,blue,b\n3.5,red,b\n9.5,blue,a\n"), plain)
       << "another number";
 }
@@ -114,6 +125,9 @@ TEST(Table, refusals_name_row_and_column) {
       {"size,kin\n1,a\n2,b\n", {"no column 'kind'"}},
       {"size,kind\n1,a\n2,a\n", {"'kind'", "nothing to learn"}},
       {"name,kind\n,a\n,b\n", {"no usable feature column"}},
+      {"# 1 size mm\n# 2 kind text\n# 3 colour text\n1 a red\n2 b red\n", {"no column 'kind'"}},
+      {"size kind\n1 a\n2 b c\n3 a\n", {"row 3", "3 cells"}},
+      {"the kind,size\na,1\nb,2\n", {"no column 'kind'"}},
       {"", {"t.csv"}},
   };
   for (const Slip& slip : slips) expect_refused(slip.text, slip.named);
@@ -181,11 +195,64 @@ TEST(Table, invisible_characters_do_not_change_names_numbers_or_categories) {
       import(
           "size,colour,kind\u00a0\n1.5\u00a0,red\u200b,a\n2.5,blue,\ufeffb\n3.5,red,b\n2.5,\u3000blue,a\n"),
       import(kPlain));
+  EXPECT_EQ(import("size,kind\n1,cat\n2,\uff43\uff41\uff54\n3,dog\n").labels,
+            (std::vector<std::int32_t>{0, 0, 1}));
   EXPECT_EQ(import("size,kind\n1,a\n\u00a0,b\n5,a\n"), import("size,kind\n1,a\n,b\n5,a\n"));
   EXPECT_EQ(
       note_on("place,kind\nNew\u00a0York,a\nNew York,b\nBern,a\n"),
-      "column 'place': 'New<U+00A0>York' and 'New York' differ only in invisible characters or the encoding "
-      "of accents, and are treated as one category");
+      "column 'place': 'New<U+00A0>York' and 'New York' differ only in invisible characters or Unicode form, "
+      "and are treated as one category");
+}
+
+TEST(Table, a_header_or_a_sample_may_begin_with_a_hash) {
+  const Samples expected = import("size,kind\n1,a\n3,b\n");
+  for (const char* header : {"#,kind\n", "# of rooms,kind\n", "#rooms,kind\n"})
+    EXPECT_EQ(import(std::string(header) + "1,a\n3,b\n"), expected) << header;
+  EXPECT_EQ(import("# unit kind\n1 m a\n3 m b\n"), expected);
+  EXPECT_EQ(import("1, a\n3, b\n", {{"target", "2"}}), expected);
+  EXPECT_EQ(import("#f00,1,a\n#0f0,2,b\n", {{"target", "3"}}).labels, (std::vector<std::int32_t>{0, 1}));
+  EXPECT_EQ(import("#tag,kind\n#x,a\ny,b\n# z,a\n").labels, (std::vector<std::int32_t>{0, 1, 0}));
+  EXPECT_NE(note_on("# sizes\n# size kind\n1 a\n3 b\n").find("row 2 is the header"), std::string::npos);
+}
+
+TEST(Table, declared_codes_are_missing_values_in_any_spelling) {
+  const Samples blank = import("size,kind\n1,a\n3,b\n,a\n,b\n,b\n5,\n");
+  const Given codes{{"missing", "[-200, n.d.]"}};
+  EXPECT_EQ(import("size,kind\n1,a\n3,b\n-200,a\n-200.000,b\nn.d.,b\n5,-200\n", codes), blank);
+  EXPECT_EQ(import("size;kind\n1,0;a\n3,0;b\n-200,000;a\n-2e2;b\nn.d.;b\n5;-200\n", codes), blank);
+  EXPECT_EQ(import("size;kind\n1,5;a\n-200.000;b\n", codes).inputs, (std::vector<float>{1, -1}));
+}
+
+TEST(Table, a_frequent_value_far_from_all_others_is_told) {
+  const auto table = [](const std::vector<int>& codes, int cells, int values) {
+    std::string text = "size,kind\n";
+    for (int i = 0; i < 200; ++i) text += std::to_string(i * 7 % values) + (i % 2 == 0 ? ",a\n" : ",b\n");
+    for (int i = 0; i < cells; ++i)
+      for (const int code : codes) text += std::to_string(code) + ",a\n";
+    return text;
+  };
+  EXPECT_NE(note_on(table({-9999}, 20, 50)).find("has -9999 in 20 cells"), std::string::npos);
+  EXPECT_NE(note_on(table({99}, 3, 5)).find("--missing 99"), std::string::npos);
+  EXPECT_NE(note_on(table({-9999}, 20, 50) + "-8888,a\n9999,b\n").find("-9999"), std::string::npos);
+  for (const std::string& ordinary : {table({-9999}, 1, 50), table({60}, 20, 50), table({4}, 20, 2)})
+    EXPECT_EQ(note_on(ordinary), "");
+}
+
+/// A search through all names for each column would take minutes.
+TEST(Table, a_wide_test_table_may_spell_and_order_its_columns_differently) {
+  const TemporaryFolder folder;
+  constexpr int kColumns = 20'000;
+  std::string names, low, high, record = R"({"kind": "a")";
+  for (int i = 0; i < kColumns; ++i) {
+    names += "g" + std::to_string(i) + ",", low += "0,", high += "2,";
+    record += ", \"G" + std::to_string(kColumns - 1 - i) + (i == 0 ? "\": 2" : "\": 1");
+  }
+  write_file(folder.file("t.csv"), names + "kind\n" + low + "a\n" + high + "b\n");
+  write_file(folder.file("u.jsonl"), record + "}\n");
+  (void)run("table", settings(folder, {{"test", folder.file("u.jsonl")}}));
+  std::vector<float> expected(kColumns);
+  expected.back() = 1;
+  EXPECT_EQ(stored<float>(*open_hdf5({folder.file("t.h5")}, "test"), "input"), expected);
 }
 
 TEST(Table, a_row_is_bounded_in_bytes_and_in_cells) {
@@ -198,6 +265,7 @@ TEST(Table, a_row_is_bounded_in_bytes_and_in_cells) {
     expect_error(Fault::data, {"row 2", reason}, [&] { (void)reader.next(cells); });
   };
   expect_rejected(std::string(std::size_t{17} << 20, '1'), "does not end within 16 MiB");
+  expect_rejected('"' + std::string(std::size_t{17} << 20, '1') + '"', "does not end within 16 MiB");
   expect_rejected(std::string(1'000'000, ','), "more than 1000000 cells");
 }
 
