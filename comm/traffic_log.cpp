@@ -21,4 +21,10 @@ void log_step_traffic(int rank, std::int64_t bytes) {
   file << bytes << ' ' << now_ns - std::exchange(logged_ns, now_ns) << '\n' << std::flush;
 }
 
+void log_traffic_cycle(std::int64_t steps) {
+  static std::atomic<std::int64_t> logged{0};
+  const char* const path = std::getenv("LOCKSTEP_TRAFFIC");
+  if (path != nullptr && logged.exchange(steps) != steps) std::ofstream(path + std::string("cycle")) << steps;
+}
+
 }  // namespace lockstep::comm

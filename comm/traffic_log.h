@@ -17,5 +17,7 @@ struct ProcessTraffic {
 
 /// Appends a step to this rank's file, if a study has asked for it. One thread at a time.
 void log_step_traffic(int rank, std::int64_t bytes);
+/// Records, at that path plus "cycle", that the traffic repeats only after this many steps.
+void log_traffic_cycle(std::int64_t steps);
 
 }  // namespace lockstep::comm

@@ -117,3 +117,5 @@ extern "C" std::int64_t lockstep_private_host_bytes() { return comm::process_tra
 extern "C" void lockstep_private_log_traffic(int rank, std::int64_t bytes) {
   comm::log_step_traffic(rank, bytes);
 }
+
+extern "C" void lockstep_private_log_cycle(int steps) { comm::log_traffic_cycle(steps); }

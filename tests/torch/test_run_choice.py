@@ -184,4 +184,4 @@ optimizer ="""
     trained = [sorted(each["settings"]) for each in points if each["target_runs"]]
     assert len(points) == 4 and ["compress.name=none", "hook=half"] in trained
     assert ["compress.name=fp16", "hook=half"] not in trained
-    assert "and the script's arguments for hook=" in said and "--set hook" not in said
+    assert " in the script's command" in " ".join(said.split()) and "--set hook" not in said

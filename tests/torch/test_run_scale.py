@@ -134,6 +134,7 @@ def test_bytes_of_a_scripts_own_methods_are_counted_or_absent(scale, tmp_path):
         assert float(row["wire_bytes_per_step"]) == pytest.approx(sent, rel=0.02)
         assert float(row["step_ms"]) > 0.9 * 1e3 * 8 * sent / 100e6
     assert gloo["wire_bytes_per_step"] == gloo["link_ms"] == ""
+    assert "Some bytes are not given, because those of NCCL, Gloo" in " ".join(said.split())
     assert "does not delay allreduce, which Gloo executes" in " ".join(said.split())
     assert "write {metod} in" in scale("--ranks 2 --sweep metod=a,b -- own.py {method}", status=2)
     assert "which the study sets" in scale("--ranks 2 --sweep seed=1,2 -- own.py {seed}", status=2)
@@ -152,6 +153,32 @@ def test_steps_before_the_first_delayed_exchange_do_not_lower_the_bytes(scale_ml
     scale_mlp(f"-n 2 {settings} --sweep sync.delayed.steps=1,13")
     short, long = (float(row["wire_bytes_per_step"]) for row in rows(tmp_path))
     assert long == pytest.approx(short, rel=0.01)
+
+
+RARE_STATE = "-n 3 --set allreduce.name=ring --set sync.name=local_sgd --set compress.name=int8"
+
+
+def test_bytes_include_the_rare_average_of_the_optimizers_state(scale_mlp, lockstep, tmp_path):
+    settings = f"{RARE_STATE} --set optimizer=sgd --set batch.global=24"
+    scale_mlp(settings)
+    long = "--set train.epochs=0 --set train.steps=640 --run-dir long".split()
+    lockstep("train", "mlp.yaml", *settings.split(), *long)
+    sent = json.loads((tmp_path / "long/summary.json").read_text())["wire_bytes_total"] / 640
+    assert float(rows(tmp_path)[0]["wire_bytes_per_step"]) == pytest.approx(sent, rel=0.05)
+
+
+def test_bytes_of_a_script_include_its_optimizers_state_or_are_absent(scale, tmp_path):
+    ending = """
+optimizer = torch.optim.Adam(model.parameters())
+for _ in range(int(sys.argv[1])): step()"""
+    (tmp_path / "own.py").write_text(DDP_SCRIPT.replace("96", "512") + ending)
+    said = scale(f"{RARE_STATE} --set sync.period=4 --sweep steps=200,40 -- own.py {{steps}}")
+    long, short = rows(tmp_path)
+    # Each period sends a byte per weight, and every 16th also two moments of four bytes each.
+    weights = 2 * 64 * 512 + 512 + 64
+    assert float(long["wire_bytes_per_step"]) == pytest.approx(4 / 3 * weights * 1.5 / 4, rel=0.05)
+    assert short["wire_bytes_per_step"] == ""
+    assert "the optimizer's state is averaged only every" in " ".join(said.split())
 
 
 def test_placeholder_named_like_a_section_has_its_value_on_one_rank(scale, tmp_path):

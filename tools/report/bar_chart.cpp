@@ -24,7 +24,7 @@ constexpr std::array kFills = {Fill{"#0072b2", "#fff"}, Fill{"#56b4e9", "#000"},
                                Fill{"#cccccc", "#000"}, Fill{"#555555", "#fff"}};
 
 /// A longer name does not fit to the left of its bar.
-constexpr std::size_t kLongestBarName = 17;
+constexpr std::size_t kLongestBarName = 17, kBarNameColumns = 58;
 
 std::string bar_text(const Bar& bar, double x, double y, double scale) {
   std::string text;
@@ -73,9 +73,12 @@ std::string svg(const BarChart& chart) {
       std::ranges::any_of(chart.bars, [](const Bar& bar) { return bar.name.size() > kLongestBarName; });
   const double left = above ? 10 : kNames, scale = (kPaper - left - kTotals) / longest;
   for (const Bar& bar : chart.bars) {
-    bars += fmt::format("<text x=\"{:g}\" y=\"{:g}\" text-anchor=\"{}\">{}</text>\n", above ? left : left - 8,
-                        y + (above ? 10 : 15), above ? "start" : "end", html_text(bar.name));
-    if (above) y += 15;
+    for (const std::string& line : wrapped_lines(bar.name, kBarNameColumns)) {
+      bars +=
+          fmt::format("<text x=\"{:g}\" y=\"{:g}\" text-anchor=\"{}\">{}</text>\n", above ? left : left - 8,
+                      y + (above ? 10 : 15), above ? "start" : "end", html_text(line));
+      if (above) y += 15;
+    }
     bars += bar_text(bar, left, y, scale);
     y += kBarStep;
   }

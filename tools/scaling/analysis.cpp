@@ -129,6 +129,7 @@ Row row_of(const Study& study, const Curve& curve, const Point& reference, const
     work = mean(point.launches, &Launch::phases,
                 {&Phases::data, &Phases::forward, &Phases::backward, &Phases::update});
     work.exposed = std::max(0.0, row.step_ms.value - work.data - work.forward - work.backward - work.update);
+    work.other = work.encoding = work.communication = kUnknown;
     return row;
   }
   add_trace_means(reference, point.launches, row);
@@ -144,17 +145,23 @@ std::vector<double> needed_for_target(const Point& point, double TargetRun::*amo
   return values;
 }
 
-ToTarget to_target(const Point& baseline, const Point& point) {
+ToTarget to_target(const Study& study, const Point& baseline, const Point& point) {
   const auto needed = [&](double TargetRun::*amount) {
     return report::geometric_mean(needed_for_target(point, amount));
   };
-  return {.steps = needed(&TargetRun::steps),
-          .samples = needed(&TargetRun::samples),
-          .seconds = needed(&TargetRun::seconds),
-          .throughput = speedup_over(baseline, point),
-          .statistical_efficiency = target_ratio(point, baseline, &TargetRun::samples),
-          .speedup = target_ratio(point, baseline, &TargetRun::seconds),
-          .baseline = &baseline == &point};
+  // Without a count of the samples, they follow from the batch size. Its ratios are known even if it is not.
+  const auto counted = study.follows_trainings() ? &TargetRun::steps : &TargetRun::samples;
+  const auto unit = [&](const Point& each) {
+    return study.follows_trainings() ? static_cast<double>(each.batch) : 1;
+  };
+  return {
+      .steps = needed(&TargetRun::steps),
+      .samples = needed(counted).times(point.batch_is_known ? unit(point) : kUnknown),
+      .seconds = needed(&TargetRun::seconds),
+      .throughput = speedup_over(baseline, point),
+      .statistical_efficiency = target_ratio(point, baseline, counted).times(unit(baseline) / unit(point)),
+      .speedup = target_ratio(point, baseline, &TargetRun::seconds),
+      .baseline = &baseline == &point};
 }
 
 }  // namespace
@@ -238,7 +245,7 @@ std::vector<Row> rows_of(const Study& study) {
       Row& row = rows.emplace_back(row_of(study, curve, *reference, point));
       const auto baseline =
           std::ranges::find(rows, curve.mode, [](const Row& each) { return each.curve->mode; });
-      row.target = to_target(*baseline->point, point);
+      row.target = to_target(study, *baseline->point, point);
     }
   }
   return rows;

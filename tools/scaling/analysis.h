@@ -82,6 +82,7 @@ struct Row {
   double extra_work_ms =
       0;  ///< extra compute time of the average rank over the same samples at the reference
 
+  [[nodiscard]] bool has_phases() const { return point->launches.front().traced_ms > 0; }
   /// Whether any training ended without reaching the target.
   [[nodiscard]] bool missed_target() const;
 };

@@ -104,7 +104,7 @@ void add_unlike_traces(const Study& study, std::vector<std::string>& caveats) {
   if (sizes.empty()) return;
   caveats.push_back(
       fmt::format("Traced and timed steps differ by more than 25 % (ranks: {}). There, comm ms, the "
-                  "breakdown and the factors describe only the traced steps.",
+                  "proportions of the breakdown and the factors describe only the traced steps.",
                   fmt::join(sizes, ", ")));
 }
 

@@ -80,7 +80,7 @@ Standing standing_of(const Study& study, const Candidate& candidate) {
   if (!has_enough_seeds(study, candidate)) return Standing::undecided;
   if (bound(candidate.gap, candidate.gap.low) > tolerance_of(study)) return Standing::worse;
   if (!baseline_reaches_target(study)) return Standing::undecided;
-  if (!study.target.empty() && !std::ranges::all_of(point.target_runs, &TargetRun::reached))
+  if (candidate.reached == 0 || (!study.target.empty() && candidate.reached < candidate.pairs))
     return Standing::missed;
   return candidate.speedup.value < kLeastSpeedup ? Standing::not_sooner : Standing::undecided;
 }
@@ -89,7 +89,8 @@ Standing standing_of(const Study& study, const Candidate& candidate) {
 std::size_t likely_count(const Study& study, const Candidate& candidate, int seeds) {
   const std::size_t done = candidate.point->target_runs.size();
   if (candidate.standing != Standing::undecided || !is_worth_training(study, *candidate.point)) return done;
-  if (noise_of(study) == Noise::nothing) return std::max<std::size_t>(done, 1);
+  if (noise_of(study) == Noise::nothing || lacks_other_seeds(study, *candidate.point))
+    return std::max<std::size_t>(done, 1);
   const std::size_t most = std::max(done, static_cast<std::size_t>(seeds));  // --seeds may have been lowered
   return std::min(most, std::max(done, kFewestRepeats) + 1);
 }
@@ -143,6 +144,17 @@ Noise noise_of(const Study& study) {
   return !has_pairs ? Noise::seeds : all_equal ? Noise::nothing : Noise::arithmetic;
 }
 
+bool lacks_other_seeds(const Study& study, const Point& point) {
+  // noise_of() needs the training losses, which a script or a model file may not show.
+  const auto repeats = [&](const TargetRun& run) {
+    return std::ranges::equal(run.evaluations, point.target_runs.front().evaluations, {}, &TimedValue::value,
+                              &TimedValue::value);
+  };
+  return synchronisation_of(study, point).rule != "bulk" &&
+         (noise_of(study) != Noise::seeds ||
+          (point.target_runs.size() >= kFewestRepeats && std::ranges::all_of(point.target_runs, repeats)));
+}
+
 bool has_idle_compressor(const Point& point) {
   return point.sync.compressor != "none" && std::ranges::count(point.unused_settings, "compress.name") > 0;
 }
@@ -160,10 +172,11 @@ std::vector<Candidate> candidates_of(const Study& study) {
                                   sign_of(study) * (best_value(study, run) - best_value(study, base[seed])));
       if (std::isnan(gap)) continue;
       gaps.push_back(gap);
-      speedups.push_back(base[seed].seconds / point.target_runs[seed].seconds);
+      if (run.reached && base[seed].reached) speedups.push_back(base[seed].seconds / run.seconds);
     }
     candidate.gap = report::arithmetic_mean(gaps);
     candidate.speedup = report::geometric_mean(speedups);
+    candidate.reached = speedups.size();
     candidate.standing = standing_of(study, candidate);
     candidates.push_back(candidate);
   }
@@ -171,7 +184,7 @@ std::vector<Candidate> candidates_of(const Study& study) {
   for (Candidate& each : candidates)
     if (each.standing == Standing::undecided && has_enough_seeds(study, each) &&
         baseline_reaches_target(study) && is_gap_proven(study, each, contenders) &&
-        bound(each.speedup, each.speedup.low) > 1)
+        bound(each.speedup, each.speedup.low) > 1 && !lacks_other_seeds(study, *each.point))
       each.standing = Standing::approved;
   return candidates;
 }
@@ -179,7 +192,8 @@ std::vector<Candidate> candidates_of(const Study& study) {
 const Candidate* soonest(const std::vector<Candidate>& candidates, Standing standing) {
   const Candidate* best = nullptr;
   for (const Candidate& each : candidates)
-    if (each.standing == standing && (best == nullptr || each.speedup.value > best->speedup.value))
+    if (each.standing == standing &&
+        (best == nullptr || each.speedup.value > std::fmax(best->speedup.value, 0)))
       best = &each;
   return best;
 }
@@ -226,7 +240,8 @@ std::optional<std::size_t> next_choice_training(const Study& study, int seeds) {
   const std::size_t most = noise_of(study) == Noise::nothing ? 1 : static_cast<std::size_t>(seeds);
   const Candidate* next = nullptr;
   for (const Candidate& each : candidates) {
-    const bool is_open = each.standing == Standing::undecided && is_worth_training(study, *each.point);
+    const bool is_open = each.standing == Standing::undecided && is_worth_training(study, *each.point) &&
+                         (each.pairs == 0 || !lacks_other_seeds(study, *each.point));
     const bool is_wanted =
         each.pairs < kFewestRepeats || may_win(each, soonest(candidates, Standing::approved));
     if (is_open && is_wanted && each.pairs < most && (next == nullptr || order(each) < order(*next)))
@@ -279,7 +294,6 @@ void apply_choice_target(Study& study) {
       const TimedValue& last = run.reached ? *since : run.evaluations.back();
       run.steps = static_cast<double>(last.step);
       run.seconds = last.seconds;
-      run.samples = run.steps * static_cast<double>(point.batch);
     }
   }
 }

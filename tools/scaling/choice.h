@@ -32,7 +32,8 @@ struct Candidate {
   const Point* point;
   std::size_t pairs = 0;  ///< the seeds that both it and the baseline have trained with
   Estimate gap = {};      ///< the larger of those of the best and the final value; positive is worse
-  Estimate speedup = {};  ///< of the time to the target
+  Estimate speedup = {};  ///< of the time to the target, in the `reached` pairs in which both got there
+  std::size_t reached = 0;
   Standing standing = Standing::undecided;
 };
 
@@ -44,6 +45,8 @@ enum class Noise { seeds, arithmetic, nothing };
 [[nodiscard]] const Point& baseline_of(const Study& study);
 [[nodiscard]] double tolerance_of(const Study& study);
 [[nodiscard]] Noise noise_of(const Study& study);
+/// Whether it is a rule whose trainings all have one seed. A rule's gap varies too much to approve it then.
+[[nodiscard]] bool lacks_other_seeds(const Study& study, const Point& point);
 /// A compressor that gives way to a script's hook would only repeat the candidate without it.
 [[nodiscard]] bool has_idle_compressor(const Point& point);
 /// Returns the candidates in the order of the ladder.

@@ -35,7 +35,7 @@ std::string set_options(const Study& study, const Point& point) {
     else
       options += (options.empty() ? "--set " : " --set ") + launch::shell_quote(setting);
   if (arguments.empty()) return options;
-  return options + (options.empty() ? "" : " and ") + "the script's arguments for " + arguments;
+  return options + (options.empty() ? "" : " and ") + arguments + " in the script's command";
 }
 
 std::string standing_text(const Candidate& candidate) {
@@ -55,14 +55,20 @@ std::string standing_text(const Candidate& candidate) {
   return kTexts.at(candidate.standing);
 }
 
+std::string seeds_text(const Candidate& each) {
+  if (each.reached == 0 || each.reached == each.pairs) return "";
+  return fmt::format(" in {} of {}", each.reached, each.pairs);
+}
+
 std::string result_text(const Study& study, const Candidate& candidate) {
-  return fmt::format("reaches the target {} times as fast, with a gap of {} in the {}",
-                     estimate_text(candidate.speedup), gap_text(study, candidate.gap),
-                     metric_text(study.metric));
+  const std::string speed = "reaches the target " + estimate_text(candidate.speedup) + " times as fast";
+  return fmt::format("{}{}, with a gap of {} in the {}", candidate.reached > 0 ? speed : "misses the target",
+                     seeds_text(candidate), gap_text(study, candidate.gap), metric_text(study.metric));
 }
 
 /// Returns what may decide an open candidate.
 std::string advice_for(const Study& study, const Candidate& open) {
+  if (lacks_other_seeds(study, *open.point)) return "One seed cannot decide that for a rule.";
   if (!(open.speedup.low > 1) && open.gap.high <= tolerance_of(study))
     return "Its training times vary, so an idle machine or more --seeds may decide.";
   if (noise_of(study) == Noise::arithmetic)
@@ -75,6 +81,7 @@ std::string advice_for(const Study& study, const Candidate& open) {
 }  // namespace
 
 std::string choice_name(std::vector<std::string> settings) {
+  if (settings.size() > 1) std::erase(settings, "compress.name=none");
   for (std::string& each : settings)
     if (const std::size_t equals = each.find('=');
         each.substr(0, equals).ends_with(".name") || each.starts_with("preset="))
@@ -103,7 +110,8 @@ Table choice_table(const Study& study) {
   };
   add(baseline, "-", "-", "baseline");
   for (const Candidate& each : candidates_of(study))
-    add(*each.point, estimate_text(each.speedup), gap_text(study, each.gap), standing_text(each));
+    add(*each.point, estimate_text(each.speedup) + seeds_text(each), gap_text(study, each.gap),
+        standing_text(each));
   if (std::ranges::any_of(rows, [](const Row& row) { return std::isfinite(row.link_ms); })) return table;
   table.headers.erase(table.headers.begin() + kLinkColumn);
   for (std::vector<std::string>& cells : table.rows) cells.erase(cells.begin() + kLinkColumn);
@@ -147,8 +155,8 @@ std::string choice_method(const Study& study) {
   const std::string target =
       study.target.empty() ? "the baseline's best " + metric + ", within the tolerance" : study.target;
   return fmt::format(
-      "The speed-up is that of the time to the target, which is {}; a training that misses it counts with "
-      "its whole time. The gap is how much worse the {} is, at its best or at the end, whichever is more. "
+      "The speed-up is that of the time to the target, which is {}, in the trainings that reach "
+      "it. The gap is how much worse the {} is, at its best or at the end, whichever is more. "
       "Both compare equal seeds, with 95 % confidence intervals. A setting is approved if its gap is within "
       "the tolerance of {:.2g}, by a test that allows for all candidates and seeds.",
       target, metric, tolerance_of(study));

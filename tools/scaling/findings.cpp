@@ -48,6 +48,22 @@ std::vector<const Row*> largest(const std::vector<Row>& rows, Mode mode) {
   return last;
 }
 
+/// Compares the first row with those that differ from it in one setting, which covers each swept value.
+std::string sweep_finding(const std::vector<const Row*>& rows) {
+  const Point& base = *rows.front()->point;
+  std::vector<std::string> ratios;
+  for (const Row* row : rows) {
+    std::vector<std::string> own = row->point->settings;
+    std::erase_if(own, [&](const std::string& each) { return std::ranges::count(base.settings, each) > 0; });
+    if (own.size() == 1)
+      ratios.push_back(own[0] + " has " + estimate_text(speedup_over(base, *row->point)) +
+                       " times the throughput");
+  }
+  if (rows.size() < 3 || ratios.empty()) return "";  // throughput_finding() compares two rows
+  return fmt::format("Changing one setting of {} on {} ({} scaling): {}.", settings_text(base.settings),
+                     ranks_text(base.ranks), mode_name(rows.front()->curve->mode), fmt::join(ratios, "; "));
+}
+
 /// Which sizes of the curve of `first` keep the efficiency `least`, which miss it, and which are undecided.
 std::string efficient_size(const std::vector<Row>& rows, const Row& first, double least) {
   const Row *kept = nullptr, *next = nullptr;  // the end of the sizes that all keep it, and the one after
@@ -160,7 +176,7 @@ std::vector<std::string> findings_of(const Study& study, const std::vector<Row>&
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     const std::vector<const Row*> last = largest(rows, mode);
     if (last.empty() || study.chooses) continue;
-    findings.push_back(throughput_finding(study, last));
+    findings.insert(findings.end(), {throughput_finding(study, last), sweep_finding(last)});
     for (const Row* row : last) {
       // The table has all variants, so a large sweep gets sentences only on its first and its fastest.
       const bool is_notable = last.size() <= kMostVariants || row == last.front() || row == &fastest_of(last);

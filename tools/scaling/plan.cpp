@@ -126,7 +126,8 @@ std::vector<std::string> training_settings(const Point& point) {
 }
 
 int timed_steps(const Point& point, int steps) {
-  return point.ranks == 1 ? steps : std::max(steps, static_cast<int>(2 * point.sync.interval));
+  const auto needed = static_cast<int>(std::max(2 * point.sync.interval, point.sync.cycle + kWarmUpSteps));
+  return point.ranks == 1 ? steps : std::max(steps, needed);
 }
 
 std::vector<std::string> point_settings(const Config& config, const Point& point) {

@@ -13,7 +13,7 @@ namespace lockstep::scaling {
 /// The timed steps of a launch are followed by traced steps and by steps that measure exposed communication.
 inline constexpr int kTracedSteps = 12;
 inline constexpr int kComparedSteps = 42;  ///< seven blocks: see trainer/run/no_sync_steps.h
-inline constexpr int kFewestSteps = 30;
+inline constexpr int kFewestSteps = 30, kWarmUpSteps = 10;
 /// Launches are lengthened up to this without --steps; a longer one may cost as much as the training.
 inline constexpr int kMostAutomaticSteps = 2000;
 
@@ -49,7 +49,7 @@ void take_launches(const Study& before, Study& study);
 /// The same for a timed launch; `config` includes the overrides above. Adds steps to cover two
 /// synchronisations, or comparison steps without communication if the point all-reduces in every step.
 [[nodiscard]] std::vector<std::string> point_settings(const Config& config, const Point& point);
-/// `steps`, or more if the point needs them for two synchronisations.
+/// `steps`, or more if the point needs them for two synchronisations, or for a cycle after the warm-up.
 [[nodiscard]] int timed_steps(const Point& point, int steps);
 
 /// Throws Fault::config if `steps` timed steps do not cover two synchronisation periods of `period` steps.

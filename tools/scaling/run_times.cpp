@@ -8,6 +8,8 @@
 #include "core/error.h"
 #include "tools/report/statistics.h"
 #include "tools/report/stored_run.h"
+#include "tools/scaling/plan.h"
+#include "tools/scaling/traffic.h"
 #include "trainer/metric/criterion.h"
 
 namespace lockstep::scaling {
@@ -138,10 +140,11 @@ void set_time_to_target(const std::string& metric, double threshold, TargetRun& 
   run.seconds = last.seconds;
 }
 
-Launch launch_of_steps(const std::vector<RunEvent>& steps) {
+Launch launch_of_steps(const std::vector<RunEvent>& steps, std::int64_t cycle) {
   std::vector<double> all;
   for (const RunEvent& step : steps) all.push_back(step.step_ms);
-  const std::size_t cold = report::warm_up(all);
+  const bool has_cycle = cycle > 0 && cycle + kWarmUpSteps / 2 < std::ssize(all);
+  const std::size_t cold = has_cycle ? all.size() - static_cast<std::size_t>(cycle) : report::warm_up(all);
   const std::span<const RunEvent> warm = std::span(steps).subspan(cold);
   const std::span<const double> times = std::span<const double>(all).subspan(cold);
   const auto count = static_cast<double>(std::max<std::size_t>(1, warm.size()));
@@ -152,7 +155,7 @@ Launch launch_of_steps(const std::vector<RunEvent>& steps) {
   for (const RunEvent& step : warm)
     for (const auto& bucket : step.compression)
       launch.phases.encoding += (bucket.encode_ms + bucket.decode_ms) / count;
-  if (std::ranges::any_of(warm, &RunEvent::asynchronous)) {
+  if (has_cycle || std::ranges::any_of(warm, &RunEvent::asynchronous)) {
     launch.step_ms = std::accumulate(times.begin(), times.end(), 0.0) / count;
     return launch;
   }
@@ -198,7 +201,7 @@ Launch read_launch_times(const std::string& directory, int ranks, int timed) {
   if (steps.empty())
     throw Error(Fault::internal, "the launch in '" + directory + "' logged no steps",
                 "see launch.log in that directory");
-  Launch launch = launch_of_steps(steps);
+  Launch launch = launch_of_steps(steps, traffic_cycle(directory));
   launch.exposed_ms = exposed_ms;
   if (steps.front().asynchronous) return launch;  // the breakdown compares the same step on all ranks
   std::vector<std::vector<Span>> traces;

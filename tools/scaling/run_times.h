@@ -15,8 +15,8 @@ namespace lockstep::scaling {
 using trainer::RunEvent;
 
 /// The median step time after warm-up. With periodic synchronisation: the median, over complete periods, of
-/// the mean step time in a period.
-[[nodiscard]] Launch launch_of_steps(const std::vector<RunEvent>& steps);
+/// the mean step time in a period. If the steps hold a whole `cycle` (traffic.h): the mean over the last one.
+[[nodiscard]] Launch launch_of_steps(const std::vector<RunEvent>& steps, std::int64_t cycle = 0);
 
 /// Exposed communication time: the median of steps that sent gradients minus the median of steps that did
 /// not. They alternate in blocks at the end of `steps`; the first step of each block is excluded. NaN if all

@@ -177,10 +177,14 @@ std::vector<std::string> script_caveats(const Study& study) {
   if (!study.script || study.curves.empty()) return {};
   std::vector<std::string> caveats;
   if (!study.chooses) caveats = {batch_assumption(study, *study.script), uneven_steps(study)};
+  if (!study.chooses && !study.points.front().batch_is_known)
+    caveats.emplace_back(
+        "Numbers of samples are not given, because --set batch.per_rank=N or batch.global=N is missing.");
   if (study.metric == kTrainingLoss)
     caveats.emplace_back(
-        "The loss is the training loss, averaged over the ranks and the last tenth of the steps so far. To "
-        "compare a validation metric instead, call lockstep.log_validation() in the script.");
+        "The loss is the training loss, averaged over the ranks and the last tenth of the steps so far. It "
+        "can "
+        "hide a gap in validation: to compare that instead, call lockstep.log_validation() in the script.");
   std::erase(caveats, "");
   return caveats;
 }

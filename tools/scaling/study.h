@@ -91,7 +91,7 @@ struct TargetRun {
   std::int64_t seed = 0;
   bool reached = false;
   bool diverged = false;
-  double steps = 0, samples = 0;
+  double steps = 0, samples = kUnknown;      ///< the samples are counted only in a training with train.until
   double seconds = 0;                        ///< with evaluations and checkpoints, without start-up
   std::vector<TimedValue> evaluations = {};  ///< of the first metric of the target
   bool ended_early = false;                  ///< a choice has rejected it before its end
@@ -113,6 +113,7 @@ struct Synchronisation {
   std::string rule = {};  ///< empty: not recorded
   std::string compressor = {};
   std::int64_t interval = 1;  ///< steps between exchanges
+  std::int64_t cycle = 0;     ///< see traffic.h; known after a launch, and not stored
 };
 
 struct Point {

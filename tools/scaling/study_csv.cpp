@@ -43,7 +43,7 @@ std::string csv_row(const Row& row, const std::string& disclosures) {
     cells.push_back(csv_number(value));
   for (const double value :
        {phases.data, phases.forward, phases.backward, phases.update, phases.exposed, phases.other})
-    cells.push_back(row.of_script && !(row.traced_ms > 0) ? "" : csv_number(value));
+    cells.push_back(row.has_phases() ? csv_number(value) : "");
   for (const double value : {phases.encoding, phases.communication})
     cells.push_back(row.of_script ? "" : csv_number(value));
   for (const double value :

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <numeric>
 #include <set>
 
 #include "tools/report/chart.h"
@@ -106,18 +107,17 @@ std::string size_chart(report::LineChart chart, const CurveLines& lines, int ran
 
 std::string breakdown_chart(const std::vector<Row>& rows, const std::string& note) {
   report::BarChart chart{.title = "Step time breakdown",
-                         .unit = "ms per step, mean over ranks",
+                         .unit = "ms per timed step, mean over ranks",
                          .parts = {"forward", "backward", "update", "other work", "communication",
                                    "waiting for other ranks", "data wait"},
                          .note = note};
   std::vector<const Curve*> curves;
   curves.reserve(rows.size());
   for (const Row& row : rows) curves.push_back(row.curve);
-  if (std::ranges::any_of(rows, &Row::apart)) chart.parts.emplace_back("synchronisation and waits of a rule");
+  if (std::ranges::any_of(rows, &Row::apart)) chart.parts.emplace_back("waits of a rule");
   std::set<const Point*> shown;
   for (const Row& row : rows) {
-    const bool is_traced = !std::isnan(row.factors.load_balance.value);
-    if (!(is_traced || row.apart) || !shown.insert(row.point).second) continue;
+    if (!row.has_phases() || !shown.insert(row.point).second) continue;
     const Point& point = *row.point;
     std::string name = ranks_text(point.ranks);
     if (point.batch_is_known) name += fmt::format(" x {}", point.batch / point.ranks);
@@ -132,6 +132,9 @@ std::string breakdown_chart(const std::vector<Row>& rows, const std::string& not
                      std::max(0.0, phases.exposed - sums), phases.data}};
     if (row.apart)
       bar.parts = {phases.forward, phases.backward, phases.update, 0, 0, 0, phases.data, phases.exposed};
+    // Traced steps take another time than timed ones, so they give only the proportions.
+    const double scale = row.step_ms.value / std::reduce(bar.parts.begin(), bar.parts.end());
+    for (double& part : bar.parts) part *= scale;
     chart.bars.push_back(bar);
   }
   return report::svg(chart);
@@ -181,7 +184,7 @@ std::string bytes_chart(const Study& study, const std::vector<Row>& rows, const 
                           .y_label = metric_text(metric),
                           .from_zero = false,
                           .solid = true,
-                          .note = note};
+                          .note = "Error bars show the range over the seeds. " + note};
   std::set<double> powers;
   for (const Row& row : rows) {
     std::vector<double> values;
@@ -294,8 +297,8 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
           {"efficiency.svg", is_empty ? "" : size_chart(efficiency, speedups, ranks_per_node, 1, 0),
            "Speed-up divided by the ideal speed-up."},
           {"breakdown.svg", breakdown_chart(rows, note),
-           "Bars are labelled ranks x samples per rank. The times are means over traces of the last steps, "
-           "whereas the table has medians."},
+           "Bars are labelled ranks x samples per rank. Each has the step time of the table, divided in the "
+           "proportions of the traces. The waits of a rule are what the traced work leaves of a step."},
           {"time-to-target.svg", target_chart(study, rows, ranks_per_node, note),
            std::string("Training time without start-up. ") +
                (has_one_size(rows) ? "Labels have the range of the seeds. "

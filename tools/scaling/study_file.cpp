@@ -149,7 +149,8 @@ static void list_fields(JsonFields& field, TimedValue& self) {
 }
 
 static void list_fields(JsonFields& field, TargetRun& self) {
-  LOCKSTEP_REQUIRED_FIELDS(seed, reached, diverged, steps, samples, seconds);
+  LOCKSTEP_REQUIRED_FIELDS(seed, reached, diverged, steps, seconds);
+  LOCKSTEP_FIELDS(samples);
   field.when(!self.evaluations.empty(), "evaluations", self.evaluations);
   field.when(self.ended_early, "ended_early", self.ended_early);
   field.when(!self.losses.empty(), "losses", self.losses);

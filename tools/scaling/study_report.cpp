@@ -63,8 +63,8 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
     method.emplace_back(
         any([](const Row& row) { return std::isfinite(row.mean_wire_bytes); })
             ? "MB sent are the megabytes that the busiest rank sends per step, counted over whole periods. "
-              "Mean MB is the mean over the ranks. What NCCL, Gloo or MPI's own all-reduce sends cannot be "
-              "counted."
+              "Mean MB is the mean over the ranks. Both omit a warm-up, and the 1,024 values per bucket with "
+              "which compress.sample_every measures the error."
             : "MB sent are the megabytes that rank 0 sends per step. In a tree, other ranks can send more.");
   if (any([](const Row& row) { return std::isfinite(row.link_ms); }))
     method.emplace_back(

@@ -213,16 +213,15 @@ Table target_table(const Study& study, const std::vector<Row>& rows) {
       return target.baseline && std::isfinite(each.value) ? "reference" : estimate_text(each);
     };
     const double node_hours = TrainingTime{.seconds = target.seconds.value}.hours_on(row.point->nodes);
-    cells.push_back(
-        point_row(rows, row,
-                  {{"batch", or_dash(batch_text(*row.point))},
-                   {"throughput", ratio(target.throughput)},
-                   {"steps", steps_to_target(row)},
-                   {"samples", row.point->batch_is_known ? with_interval(target.samples, integer_text) : "-"},
-                   {"stat. efficiency", ratio(target.statistical_efficiency)},
-                   {"time", time_range_text(target.seconds)},
-                   {"speed-up", ratio(target.speedup)},
-                   {"node-hours", amount_range_text(proportional(node_hours, target.seconds))}}));
+    cells.push_back(point_row(rows, row,
+                              {{"batch", or_dash(batch_text(*row.point))},
+                               {"throughput", ratio(target.throughput)},
+                               {"steps", steps_to_target(row)},
+                               {"samples", with_interval(target.samples, integer_text)},
+                               {"stat. efficiency", ratio(target.statistical_efficiency)},
+                               {"time", time_range_text(target.seconds)},
+                               {"speed-up", ratio(target.speedup)},
+                               {"node-hours", amount_range_text(proportional(node_hours, target.seconds))}}));
   }
   return table_of_cells(
       "Training to " + study.target + "; ratios are relative to the first row of each scaling mode", cells);

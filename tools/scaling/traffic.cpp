@@ -55,19 +55,30 @@ std::vector<std::size_t> period_starts(const std::vector<double>& bytes) {
 
 }  // namespace
 
+std::int64_t traffic_cycle(const std::string& directory) {
+  std::int64_t steps = 0;
+  open_if_regular(directory + "/traffic-cycle") >> steps;
+  return steps;
+}
+
 std::string add_traffic(const std::string& directory, int ranks, Launch& launch) {
   constexpr std::int64_t kFirstSteps = 3;  // they set a script up
   const std::int64_t first = launch.left_out + (std::isfinite(launch.mean_ms) ? kUntimedScriptSteps : 0);
   const trainer::RunSummary summary = trainer::read_summary(directory).value_or(trainer::RunSummary());
   launch.wire_bytes = -1;
-  if (ranks == 1 || summary.facts.nominal_bytes) return "";
+  if (ranks == 1) return "";
+  const std::int64_t cycle = traffic_cycle(directory);
+  if (cycle > 0 && launch.steps != cycle)
+    return "Some bytes are not given, because the optimizer's state is averaged only every " +
+           std::to_string(cycle) + " steps. Those step times omit that. Raise --steps.";
   std::vector<double> bytes, link_ms;
   for (int rank = 0; rank < ranks; ++rank) {
     RankTraffic traffic = read_rank_traffic(directory, rank, first, first + launch.steps);
-    if (period_starts(traffic.bytes).size() == 1)
+    if (cycle == 0 && period_starts(traffic.bytes).size() == 1)
       traffic = read_rank_traffic(directory, rank, kFirstSteps, first + launch.steps);
-    if (traffic.bytes.empty()) return "";
-    std::vector<std::size_t> starts = period_starts(traffic.bytes);
+    if (traffic.bytes.empty() || summary.facts.nominal_bytes)
+      return "Some bytes are not given, because those of NCCL, Gloo and allreduce.name=library are unknown.";
+    std::vector<std::size_t> starts = cycle > 0 ? std::vector<std::size_t>() : period_starts(traffic.bytes);
     if (starts.size() == 1)
       return "Some bytes are not given, because the timed steps had only one of a periodic exchange. Raise "
              "--steps.";

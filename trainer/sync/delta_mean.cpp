@@ -1,6 +1,7 @@
 #include "trainer/sync/delta_mean.h"
 
 #include "comm/compress/compression.h"
+#include "comm/traffic_log.h"
 #include "core/vector/vector.h"
 
 namespace lockstep::trainer {
@@ -54,6 +55,7 @@ std::int64_t DeltaMean::optimizer_steps(std::int64_t step) const {
 }
 
 bool DeltaMean::average_optimizer(std::int64_t step) {
+  if (optimizer_steps(step) > site_.options.sync.period) comm::log_traffic_cycle(optimizer_steps(step));
   if ((step + 1) % optimizer_steps(step) != 0) return false;
   mean_.average_optimizer();
   return true;

@@ -111,6 +111,35 @@ TEST(Choice, TrainsAScriptWithAFixedSeedOnce) {
   EXPECT_TRUE(holds(choice_text(made.study), "The script sets its own seed"));
 }
 
+TEST(Choice, DoesNotApproveARuleFromOneSeed) {
+  const auto as_rule = [](Study study) {
+    study.points[1].sync = {"local_sgd", "none", 4};
+    return study;
+  };
+  const std::vector<MadeRung> same{{"none"}, {"fast", 20}}, rounded{{"none"}, {"fast", 20, {0, 1e-5, 2e-5}}};
+  Study without_losses = MadeChoice(rounded, 0).study;
+  for (Point& point : without_losses.points)
+    point.target_runs.assign(3, {.evaluations = point.target_runs[0].evaluations});
+  apply_choice_target(without_losses);
+  for (const Study& study : {MadeChoice(same, 0).study, MadeChoice(rounded, 0).study, without_losses}) {
+    EXPECT_TRUE(choice_text(study).starts_with("Use"));
+    EXPECT_EQ(chosen_settings(as_rule(study)), std::nullopt);
+    EXPECT_EQ(next_choice_training(as_rule(study), kMostChoiceSeeds), std::nullopt);
+    EXPECT_TRUE(holds(choice_text(as_rule(study)), "One seed cannot decide"));
+  }
+  EXPECT_TRUE(choice_text(as_rule(MadeChoice(same).study)).starts_with("Use"));
+}
+
+TEST(Choice, OnlyTrainingsThatReachTheTargetHaveASpeedup) {
+  constexpr std::size_t kSpeedup = 4;
+  const Table table = choice_table(
+      MadeChoice({{"none"}, {"never", 10, {0.03, 0.3, 0.03}}, {"twice", 20, {0.03, 0, 0.04, 0, 0.05}}})
+          .study);
+  EXPECT_EQ(table.rows[1][kSpeedup], "-");
+  EXPECT_EQ(table.rows[1].back(), "rejected: missed the target");
+  EXPECT_EQ(table.rows[2][kSpeedup], "5.00 in 2 of 5");
+}
+
 TEST(Choice, TheToleranceOfASmallLossIsAShareOfIt) {
   const std::vector<MadeRung> rungs{{"none"}, {"int4", 20, {0.01, 0.0101, 0.0102}}};
   EXPECT_EQ(chosen_settings(MadeChoice(rungs, 0.001, 2).study), Settings{"compress.name=int4"});

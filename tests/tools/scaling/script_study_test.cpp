@@ -2,6 +2,8 @@
 
 #include <gtest/gtest.h>
 
+#include <cmath>
+
 #include "tests/tools/scaling/made_study.h"
 #include "tools/scaling/analysis.h"
 #include "tools/scaling/launch/script_launch.h"
@@ -44,6 +46,18 @@ TEST(ScriptStudy, report_claims_only_what_was_measured) {
        {"samples/s", "FLOP", "breakdown", "| batch", "load balance", "invalid", "times the median"})
     EXPECT_FALSE(holds(text, claim)) << claim;
   EXPECT_TRUE(holds(study_text(study), R"("global_batch": null)"));
+}
+
+TEST(ScriptStudy, samples_to_the_target_need_the_batch_size) {
+  Study study = measured_script({600, 600});
+  study.target = "loss 1";
+  for (Point& point : study.points) point.target_runs = {{.reached = true, .steps = 20, .seconds = 1}};
+  study = read_study(study_text(study), "scaling.json");
+  EXPECT_TRUE(std::isnan(rows_of(study).back().target.samples.value));
+  EXPECT_NEAR(rows_of(study).back().target.statistical_efficiency.value, 1.0 / 3, 1e-9);
+  EXPECT_TRUE(holds(all_text(study), "Numbers of samples are not given, because"));
+  for (Point& point : study.points) point.batch_is_known = true, point.batch *= 64;
+  EXPECT_NEAR(rows_of(study).back().target.samples.value, 20 * 3 * 64, 1e-6);
 }
 
 /// The advice on three ranks with these phases, which all wait for `exposed_ms`.

@@ -83,6 +83,26 @@ TEST(StudyReport, gives_the_bytes_sent_and_opens_with_its_conclusion) {
       std::ranges::count_if(findings, [](const auto& each) { return each.starts_with("Weak scaling"); }), 2);
 }
 
+TEST(StudyReport, compares_each_swept_value_in_a_sentence) {
+  // 150 ms against 110 ms and 140 ms.
+  EXPECT_EQ(study_report(swept_study()).findings[1],
+            "Changing one setting of allreduce.name=ring, compress.name=none on 2 ranks (weak scaling): "
+            "compress.name=int8 has 1.36 (1.36 to 1.36) times the throughput; allreduce.name=tree has 1.07 "
+            "(1.07 to 1.07) times the throughput.");
+}
+
+TEST(StudyReport, all_bars_of_the_breakdown_have_the_timed_step) {
+  Study study = plan_study({.ranks = {4},
+                            .modes = {Mode::weak},
+                            .batch = 64,
+                            .settings = {{"sync.name=bulk"}, {"sync.name=delayed"}}});
+  measure_made(study, 1, [](const Point&, int) { return even(100, 7); });
+  study.points[0].launches[0].step_ms = 153;
+  study.points[1].launches[0].step_ms = 145;
+  const std::string figure = file_of(study, "breakdown.svg");
+  EXPECT_TRUE(holds(figure, ">153<") && holds(figure, ">145<") && !holds(figure, ">107<")) << figure;
+}
+
 TEST(StudyReport, one_swept_setting_selects_the_colours_and_one_the_markers) {
   const std::string figure = file_of(swept_study(), "speedup.svg");
   const std::regex line(R"re(fill="none" stroke="(#0072b2|#d55e00)")re");

@@ -113,6 +113,12 @@ Launch timed_launch(const Rounds& rounds, const SignalWatch& signals, Point& poi
   RankLauncher launcher = rounds.launcher;
   std::ranges::move(placement_recorder(fs::absolute(folder / "ranks")), std::back_inserter(launcher.prefix));
   run_launch(launcher, point.ranks, arguments, folder, signals);
+  if (const std::int64_t cycle = traffic_cycle(folder);
+      cycle <= kMostAutomaticSteps && signals.name().empty()) {
+    const int steps = timed_steps(point, rounds.steps);
+    point.sync.cycle = std::max(point.sync.cycle, cycle);
+    if (timed_steps(point, rounds.steps) > steps) return timed_launch(rounds, signals, point, study);
+  }
   Launch times;
   if (signals.name().empty()) {
     times = study.script ? read_script_launch(folder, rounds.steps, point, study)

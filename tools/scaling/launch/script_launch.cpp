@@ -9,6 +9,7 @@
 #include "tools/report/diagnosis_text.h"
 #include "tools/report/stored_run.h"
 #include "tools/scaling/machine.h"
+#include "tools/scaling/plan.h"
 #include "tools/scaling/run_times.h"
 #include "tools/scaling/script_study.h"
 #include "tools/scaling/traffic.h"
@@ -59,7 +60,8 @@ void require_enough_steps(std::size_t steps, const Point& point, const std::stri
 
 /// A rule needs two whole periods after the warm-up, which takes up to half of the steps.
 std::int64_t script_steps(const Rounds& rounds, const Point& point) {
-  return std::max<std::int64_t>(rounds.steps, point.ranks > 1 ? 4 * point.sync.interval : 0);
+  return std::max<std::int64_t>(timed_steps(point, rounds.steps),
+                                point.ranks > 1 ? 4 * point.sync.interval : 0);
 }
 
 std::string note_start(const Point& point) {
@@ -151,8 +153,8 @@ Launch read_script_launch(const std::string& folder, int wanted_steps, Point& po
         fmt::format("{}, the script ended after {} of {} steps.", note_start(point), made, wanted_steps));
   const report::StoredRun run = report::read_stored_run(folder);
   describe_script_launch(folder, run.script.value_or(report::ScriptRecord()), point, study);
-  Launch launch = launch_of_steps(steps);
-  if (point.sync.interval == 1) time_own_periods(folder, steps, launch);
+  Launch launch = launch_of_steps(steps, traffic_cycle(folder));
+  if (point.sync.interval == 1 && traffic_cycle(folder) == 0) time_own_periods(folder, steps, launch);
   add_script_diagnosis(run, point, launch);
   launch.mean_ms = 0;
   for (const RunEvent& step : std::span(steps).subspan(static_cast<std::size_t>(launch.left_out)))

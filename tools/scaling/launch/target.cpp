@@ -154,7 +154,6 @@ class Training {
     TargetRun run{.evaluations = curve.values, .ended_early = settled_ && study_.chooses};
     if (study_.script) run.losses = read_losses(directory_);
     set_time_to_target(curve.metric, study_.chooses ? kUnknown : threshold_of(study_.target), run);
-    run.samples = run.steps * static_cast<double>(point_.batch);
     run.evaluations = thinned(run.evaluations);
     return run;
   }

@@ -7,12 +7,14 @@ With momentum m, its buffer b and the delta d = anchor - weights, as in trainer/
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Any
 
 import torch
 
 from ..drift import checksums, real
+from ..library import library
 from .links import Links, Tensors
 from .optimizers import FIRST_MOMENTS
 from .rule import Rule
@@ -85,6 +87,9 @@ class OuterOptimizer:
         if self.always_averages_state or self.rule.optimizer_state != "average":
             return self.always_averages_state
         buffers = tensors / max(len(self.entries), 1)
+        if compresses and buffers and self.last_share:  # a study must measure that many steps
+            periods = math.ceil(2 * buffers / self.last_share)
+            library().lockstep_private_log_cycle(periods * self.rule.period)
         return not compresses or self.deltas_sent + self.last_share >= 2 * buffers
 
     def _named(self, names: list[str]) -> list[Entry]:
