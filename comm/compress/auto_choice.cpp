@@ -19,6 +19,8 @@ constexpr std::int64_t kFewestSteps = 5, kWindow = 8, kHistory = 32;
 constexpr std::int64_t kRestSteps = 400;
 /// The shortest transfer of a probe exceeds a time slice. All probes take this share of the run.
 constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.004;
+/// Noise and a token bucket cause further probes. These get this share of the run, and a few steps on credit.
+constexpr double kMostProbeShare = 0.02, kProbeCredit = 4;
 /// A measured excess holds for so many steps, and only under like conditions.
 constexpr double kExcessSteps = 1000;
 
@@ -36,6 +38,7 @@ double median_of(const std::deque<StepTime>& steps, std::int64_t last, Value val
 double probe_s(const LinkProbe& last, double step_s) {
   return std::max({kMargin * step_s, kShortestProbe_s, 2 * last.latency_s});
 }
+double cost_s(const LinkProbe& probe) { return 2 * probe.bulk_s + 4 * probe.latency_s; }
 double probed_transfer_s(const LinkProbe& probe) {
   return std::max(probe.bulk_s - probe.latency_s, 1e-9) / probe.share;
 }
@@ -57,6 +60,7 @@ void AutoChoice::add(const StepTime& step) {
   if (++count_ == 2 || std::ssize(steps_) == kHistory) steps_.pop_front();
   steps_.push_back(step);
   ++at_level_;
+  debt_ = std::max(debt_ - kMostProbeShare, 0.0);
 }
 
 void AutoChoice::add(LinkProbe probe) {
@@ -131,7 +135,8 @@ bool AutoChoice::changes_level() {
 /// Returns the share of a probe that is due now, or 0.
 double AutoChoice::next_probe() const {
   const double step_s = compute_s_ + wait_s_, duration_s = probe_s(probe_, step_s);
-  if (count_ < probing_until_ || (level_ == 0 && wait_s_ < kMargin * step_s)) return 0;
+  if (count_ < probing_until_ || debt_ > kProbeCredit || (level_ == 0 && wait_s_ < kMargin * step_s))
+    return 0;
   const double change_s = wait_s_ - wait_at_probe_s_;
   const bool has_jumped =
       std::abs(change_s) > std::max(kMargin * step_s, std::min(wait_s_, wait_at_probe_s_) / 2);
@@ -139,8 +144,11 @@ double AutoChoice::next_probe() const {
   const auto age = static_cast<double>(count_ - probed_at_);
   const bool is_due = has_jumped || !are_alike(compute_s_, compute_at_probe_s_) ||
                       !is_long_enough(probe_, step_s) || (wanted_ != level_ && age >= 2) ||
-                      2 * probe_.bulk_s + 4 * probe_.latency_s <= kProbeShare * age * step_s;
-  return is_due ? std::min(duration_s / probed_transfer_s(probe_), 16 * probe_.share) : 0;
+                      cost_s(probe_) <= kProbeShare * age * step_s;
+  // A token bucket lets a small probe pass at once, so the size must not swing around that of the bucket.
+  const double most = sufficient_share_ > probe_.share ? sufficient_share_ : 1;
+  const double share = std::max(duration_s / probed_transfer_s(probe_), probe_.share / 4);
+  return is_due ? std::min({share, 16 * probe_.share, most}) : 0;
 }
 
 AutoDecision AutoChoice::decide() {
@@ -150,7 +158,10 @@ AutoDecision AutoChoice::decide() {
                          [](const StepTime& each) { return std::max(each.step_s - each.wait_s, 1e-9); });
   if (std::exchange(has_new_probe_, false)) {
     wait_at_probe_s_ = wait_s_, compute_at_probe_s_ = compute_s_;
-    if (is_long_enough(probe_, compute_s_ + wait_s_) && changes_level()) {
+    debt_ += cost_s(probe_) / (compute_s_ + wait_s_);
+    const bool is_valid = is_long_enough(probe_, compute_s_ + wait_s_);
+    if (is_valid) sufficient_share_ = probe_.share;
+    if (is_valid && changes_level()) {
       before_ = fmt::format("{:.1f} ms with {}", 1e3 * wait_s_, kAutoLevels.at(level_));
       level_ = wanted_, at_level_ = 0, has_note_ = true;
       return {.level = level_, .note = selection()};

@@ -82,6 +82,8 @@ class AutoChoice {
   std::int64_t count_ = 0, at_level_ = 0, probed_at_ = 0;  ///< in steps
   double wait_s_ = 0, compute_s_ = 0, wait_at_probe_s_ = 0, compute_at_probe_s_ = 0;
   LinkProbe probe_;
+  double sufficient_share_ = 0;     ///< of the last probe that was long enough
+  double debt_ = 0;                 ///< the time of the probes beyond their allowance, in steps
   std::int64_t probing_until_ = 0;  ///< a probe that has not arrived by then is lost
   bool has_new_probe_ = false;
   std::array<Excess, kAutoLevels.size()> excess_{};

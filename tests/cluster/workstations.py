@@ -34,6 +34,8 @@ optimizer = torch.optim.SGD(model.parameters(), lr=helper.RATE, momentum=0.9)
 step, steps = 0, 400 if form == "endless" else 4
 if form == "shards":
     import torch.distributed.checkpoint as dcp
+if form == "finds" and os.path.exists("ckpt/last.pt"):
+    sys.argv.append("ckpt/last.pt")
 if len(sys.argv) > 2:
     state = {"model": model.state_dict(), "step": 0}
     if form == "shards":
@@ -137,7 +139,7 @@ def script_project():
 
 def continues(project, hosts, form, before):
     """Checks that all ranks begin where the previous launch has ended."""
-    options = "--run-dir run --checkpoints ckpt --on-restart {checkpoint}"
+    options = "--run-dir run --checkpoints ckpt" + " --on-restart {checkpoint}" * (form != "finds")
     output = project.launch(hosts, f"run {options} train.py {form}")
     begun = set(re.findall("^begins (.*)", output, re.M))
     assert len(begun) == 1, output
@@ -163,6 +165,19 @@ def scripts_get_their_file_and_keep_other_ones():
     assert "last.pt differs" not in output and "ahead" not in output, output
     output = continues(project, "n2,n1", "file", "")
     assert "n1 has the checkpoint ckpt/last.pt, which is ahead" in output, output
+
+
+def scripts_that_find_their_checkpoint_get_it_too():
+    project = script_project()
+    output = continues(project, "n1,n2", "finds", "")
+    output = continues(project, "n1,n2", "finds", output)
+    continues(project, "n1,n2,n3", "finds", output)  # n2 has an outdated copy
+    (project.path / "ckpt/last.pt").unlink()
+    (project.disks["n3"] / "ckpt/last.pt").write_text("another experiment")
+    output = project.launch("n1,n2", "run --checkpoints ckpt train.py finds")
+    assert "n2 has the checkpoint ckpt/last.pt, which is ahead" in output, output
+    project.launch("n1,n3", "run --checkpoints ckpt train.py file")
+    assert (project.disks["n3"] / "ckpt/last.pt").read_text() == "another experiment"
 
 
 def scripts_get_the_shards_of_all_hosts():

@@ -129,6 +129,22 @@ def test_different_settings_are_rejected_before_the_script(scripts):
     assert not (scripts.path / "started").exists()
 
 
+def test_the_first_host_learns_of_drifting_replicas(scripts):
+    drifts = """
+    optimizer.param_groups[0]["lr"] /= 1 + rank
+    for _ in range(1200):
+        step(), time.sleep(0.05)
+        dist.broadcast(is_told := torch.tensor("drifting" in open("run/rank-0.log").read()), 0)
+        if is_told:
+            break
+    """
+    scripts.write(DDP_SCRIPT, drifts)
+    common = dict(WORLD_SIZE="2", MASTER_ADDR="127.0.0.1", MASTER_PORT=str(free_port()))
+    places = [{**common, "RANK": each, "GROUP_RANK": each} for each in "01"]
+    for log in together(scripts, [(["--run-dir=run", "train.py"], each) for each in places]):
+        assert log.count("warning: the replicas are drifting apart") == 1
+
+
 def test_a_missing_rank_is_named(scripts):
     scripts.write("")
     variables = dict(

@@ -99,6 +99,8 @@ std::string slow_sums(const Row& row) {
             "communication slows computation";
   const double wire = row.point->launches.front().wire_bytes;
   if (wire > 0) text += fmt::format(". A rank sends {:.3g} MB per step", wire / 1e6);
+  if (row.point->sync.compressor != "none")
+    return text + ". The wait includes the compressor's own time. Try larger batches or another compressor.";
   if (row.of_script)
     return text +
            ". Measure the network with `lockstep doctor`. Try larger batches, gradient accumulation under "

@@ -20,6 +20,7 @@ struct Job {
   double compute_s = 0.2;
   std::function<double(int)> transfer_s = [](int) { return 0.2; };  ///< of all uncompressed buckets
   double latency_s = 5e-5, encode_s = 0;
+  double burst_s = 0;    ///< of a probe's transfer, which a token bucket hides
   double jitter_s = 0;   ///< the most by which a probe's transfer is delayed
   double unknown_s = 0;  ///< a cost of compressing of which AutoChoice is not told
   double backward = 0.65, last_bucket = 0.2;
@@ -30,7 +31,7 @@ struct Job {
 };
 
 struct Outcome {
-  double total_s = 0;
+  double total_s = 0, probing_s = 0;
   std::vector<std::size_t> levels;
   std::vector<std::string> notes;
   [[nodiscard]] int changes() const {
@@ -68,7 +69,8 @@ class Training {
   LinkProbe probe(int number, double share) {
     const auto noisy = [&](double seconds) { return seconds * (0.9 + 0.25 * uniform(noise_)); };
     LinkProbe probe{noisy(job_.latency_s),
-                    noisy(job_.latency_s + share * job_.transfer_s(number)) + job_.jitter_s * uniform(noise_),
+                    noisy(job_.latency_s + std::max(share * job_.transfer_s(number) - job_.burst_s, 0.0)) +
+                        job_.jitter_s * uniform(noise_),
                     share,
                     share >= 1,
                     {}};
@@ -116,9 +118,10 @@ Outcome train(const Job& job, std::size_t first_level = 0) {
     if (decision.is_steady && !decision.note.empty()) outcome.notes.push_back(decision.note);
     if (decision.probe_share > 0) {
       probes.push_back(training.probe(step, decision.probe_share));
-      outcome.total_s += 2 * probes.back().bulk_s + 4 * probes.back().latency_s;
+      outcome.probing_s += 2 * probes.back().bulk_s + 4 * probes.back().latency_s;
     }
   }
+  outcome.total_s += outcome.probing_s;
   return outcome;
 }
 
@@ -194,6 +197,14 @@ TEST(AutoChoice, does_not_take_the_jitter_of_a_long_latency_for_a_slow_link) {
     job.transfer_s = [](int) { return 1e-4; };
     EXPECT_LT(kSteps - std::ranges::count(train(job).levels, 0), 1) << seed;
   }
+}
+
+TEST(AutoChoice, probes_stay_cheap_on_a_noisy_link_with_a_token_bucket) {
+  Job job{.compute_s = 0.01, .burst_s = 0.02, .buckets = 1};
+  job.transfer_s = [](int step) { return step / 16 % 2 == 0 ? 0.15 : 0.3; };
+  const Outcome outcome = train(job);
+  EXPECT_EQ(outcome.levels[20], 3U);
+  EXPECT_LT(outcome.probing_s, 0.04 * outcome.total_s);
 }
 
 TEST(AutoChoice, leaves_a_level_that_costs_more_than_predicted) {

@@ -71,7 +71,7 @@ class Patience:
     def pause(self, missing: str) -> None:
         """Sleeps briefly. Raises LockstepError after the time limit."""
         waited_s = self.waited_s
-        hint = "start the same command on each host, with the same address and port of the first"
+        hint = "start the same command on each host, with its own number and the first's address"
         if waited_s > self.limit_s:
             raise LockstepError(f"{missing} within {self.limit_s:g} s", hint, COMMUNICATION)
         if self.warns and waited_s > WARN_AFTER_S:

@@ -68,9 +68,9 @@ class Copies:
             hint = "free some space there, or keep the checkpoints on a shared file system"
             raise LockstepError(failure, hint, CHECKPOINT)
 
-    def complete(self, elsewhere: Path) -> Path:
+    def complete(self, elsewhere: Path | None) -> Path:
         """Collective. Returns this rank's path, which is below `elsewhere` if its disk has another
-        version or cannot be written."""
+        version or cannot be written. Without `elsewhere`, such a disk gets nothing."""
         disks, directory = self.disks, self.path.parent
         with self._on_all():
             files = _files(directory, self.names) if disks.is_keeper else {}
@@ -85,9 +85,11 @@ class Copies:
         is_blocked |= bool(missing) and not os.access(directory, os.W_OK)
         target = directory
         if self.world.gather_integers(is_blocked, "the place of a checkpoint")[disks.keeper]:
-            target, missing, outdated = elsewhere / str(disks.keeper), set(wanted), set()
-            if disks.is_keeper:
-                shutil.rmtree(target, ignore_errors=True)
+            missing, outdated = set(), set()
+            if elsewhere is not None:
+                target, missing = elsewhere / str(disks.keeper), set(wanted)
+                if disks.is_keeper:
+                    shutil.rmtree(target, ignore_errors=True)
         with self._on_all():
             for name in outdated:
                 (directory / name).unlink()

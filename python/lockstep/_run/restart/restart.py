@@ -76,7 +76,7 @@ class Restart(Observer):
             if error.status != CHECKPOINT:
                 raise
             directory.refuse(error)
-        if options.on_restart and directory.disks.are_separate:
+        if (options.on_restart or options.checkpoints) and directory.disks.are_separate:
             self._warn_of_later_checkpoints()
         self.command = options.command + self.added
         if directory.rank == 0:
@@ -94,7 +94,7 @@ class Restart(Observer):
         options, run = self.options, Path(self.directory.path)
         try:
             finder = Finder(self.place, Record.read(run), is_named=bool(options.checkpoints))
-            chosen = self._choose(finder, run) if options.on_restart else []
+            chosen = self._choose(finder, run) if options.on_restart else self._latest(finder)
         except LockstepError as error:
             return error
         self.recorder = Recorder(finder, self.saves, run)
@@ -134,7 +134,19 @@ class Restart(Observer):
             self.directory.note(line)
         if path is None:
             return []
-        is_relative = options.checkpoints and not os.path.isabs(options.checkpoints)
+        return self._names(path, files)
+
+    def _latest(self, finder: Finder) -> list[str]:
+        """Like _choose(), for a script that finds its checkpoint itself, but on separate disks."""
+        is_needed = self.options.checkpoints and self.directory.disks.are_separate
+        chosen = finder.choose(needs_path=False).chosen if is_needed else None
+        if chosen is None:
+            return []
+        latest = chosen.candidate
+        return self._names(latest.path, [*latest.files, *latest.optimizer_files])
+
+    def _names(self, path: Path, files: list[File]) -> list[str]:
+        is_relative = self.options.checkpoints and not os.path.isabs(self.options.checkpoints)
         companions = [each.path.name for each in files if each.path.parent == path.parent]
         return [shown(path) if is_relative else str(path), *companions]
 
@@ -145,6 +157,9 @@ class Restart(Observer):
         """Collective. Brings the checkpoint to all disks, and returns the arguments to add."""
         path = Path(checkpoint).absolute()
         copies = Copies(self.world, path, list(companions))
+        if not self.options.on_restart:  # a host may keep a version of its own on purpose
+            copies.complete(None)
+            return []
         own = copies.complete(Path(self.directory.path, COPIES_DIRECTORY))
         host = socket.gethostname() if own != path else ""
         hosts = sorted(set(filter(None, self.world.allgather_object(host))))

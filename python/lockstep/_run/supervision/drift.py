@@ -33,6 +33,7 @@ from .averaging import Averaging
 LONGEST_INTERVAL = 512  # steps
 ALONE_AFTER = 4  # steps; a power of 2
 ALONE = "each of the {ranks} ranks trains alone: they made no collective call in steps 3 and 4"
+COPY_CHECKPOINTS = "; --checkpoints DIR copies the latest checkpoint to the hosts that lack it"
 ADD_WRAPPER = (
     "wrap the model in DistributedDataParallel, or choose a distributed strategy in your framework"
 )
@@ -192,6 +193,11 @@ class Drift(Observer):
                 problem = self._compare(sample, *theirs)
                 if problem and store.add("drift reported", 1) == 1:
                     self.averaging.report(problem, sample.may_average)
+                    if job.hosts and job.hosts.arrival.nodes[self.rank] and not sample.may_average:
+                        store.set("drift", json.dumps(problem))  # for the first host's terminal
+        if job.hosts and self.rank == 0 and (problem := peek(store, "drift")):
+            store.delete_key("drift")
+            self.averaging.report(problem, may_average=False)
 
     def _compare(self, mine: Sample, layout: object, values: list[list[float]]) -> str:
         """Returns the warning if this sample differs from the values of the first rank, or else
@@ -206,10 +212,11 @@ class Drift(Observer):
         ]
         ranks = f"ranks {mine.first_rank} and {self.rank} after step {mine.step}"
         if mine.wrapped and differing:
+            cure = COPY_CHECKPOINTS if self.directory.disks.are_separate else ""
             return (
                 f"{DRIFTING}: {listing(differing)} differ between {ranks}; unless that is "
                 "intended, look for a learning rate, a checkpoint or a change to the weights that "
-                "only some ranks get"
+                f"only some ranks get{cure}"
             )
         # Under tensor or expert parallelism, some parameters are still replicated.
         if not mine.wrapped and len(differing) == len(values):

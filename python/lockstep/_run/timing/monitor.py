@@ -196,7 +196,7 @@ class Monitor(Observer):
             knows_forward=FORWARD in self.phases.seen,
             knows_backward=BACKWARD in self.phases.seen,
             knows_wait=knows_wait or self.ranks == 1,
-            own_collectives=self.timeline.own_wait_lead_s > 0,
+            own_collectives=self.timeline.own_wait_lead_s > 0 and not any(rules()),
             workers=int(self.phases.training_loader[1]),
             failed=bool(self.timeline.failure),
             status={**self.status, **self.progress.status(), "step": self.directory.step},
