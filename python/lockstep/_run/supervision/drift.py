@@ -190,14 +190,17 @@ class Drift(Observer):
             elif (theirs := found[key]) is None:
                 self.samples.append(sample)
             elif self.enabled:
-                problem = self._compare(sample, *theirs)
-                if problem and store.add("drift reported", 1) == 1:
-                    self.averaging.report(problem, sample.may_average)
-                    if job.hosts and job.hosts.arrival.nodes[self.rank] and not sample.may_average:
-                        store.set("drift", json.dumps(problem))  # for the first host's terminal
+                self._report(store, self._compare(sample, *theirs), sample.may_average)
         if job.hosts and self.rank == 0 and (problem := peek(store, "drift")):
             store.delete_key("drift")
             self.averaging.report(problem, may_average=False)
+
+    def _report(self, store: Store, problem: str, may_average: bool) -> None:
+        """Prints the job's first problem. Without an MPI launcher, the first host needs a copy."""
+        if problem and store.add("drift reported", 1) == 1:
+            self.averaging.report(problem, may_average)
+            if job.hosts and job.hosts.arrival.nodes[self.rank] and not may_average:
+                store.set("drift", json.dumps(problem))
 
     def _compare(self, mine: Sample, layout: object, values: list[list[float]]) -> str:
         """Returns the warning if this sample differs from the values of the first rank, or else
