@@ -27,7 +27,7 @@ global hooks before and after optimizer steps, and [its own backend](python.md#c
 ## Only to measure
 
 `--measure off` leaves out these, the hooks that time forward passes and garbage collections, and the thread that samples the stack.
-The run directory then has the step times and the checkpoints, but no loss, no samples per second and no diagnosis. If one measurement
+The run directory then has the step times and the checkpoints, but no loss, no samples per second and no verdict. If one measurement
 fails, a warning names it, and the training and the other measurements continue.
 
 {measuring}

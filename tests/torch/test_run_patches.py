@@ -57,7 +57,7 @@ def test_all_patches_are_declared_and_those_that_measure_can_be_turned_off(scrip
 
 
 BREAKS = {
-    "the diagnosis": "from lockstep._run.timing.timeline import Timeline; Timeline.end_step = fail",
+    "the verdict": "from lockstep._run.timing.timeline import Timeline; Timeline.end_step = fail",
     "the loss": "from lockstep._run.progress import loss; loss._scalar = fail",
     "the samples per second": (
         "from lockstep._run.progress import samples; samples.batch_epoch = fail"

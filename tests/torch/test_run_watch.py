@@ -248,6 +248,7 @@ def test_report_shows_the_diagnosis_as_text_and_figures(lockstep, tmp_path):
     said = lockstep("report", "run")
     assert "slow_rank" in said and "Division of a step" in said and not {"\x1b", "\x9b"} & set(said)
     page = (tmp_path / "run/report.html").read_text(encoding="utf-8")
+    page = re.sub(r"</text>\s*<text[^>]*>", " ", page)  # the long name of a bar wraps
     assert (
         "<script>" not in page and "rank 1023 on &#60;script" in page and "throttled: power" in page
     )

@@ -160,7 +160,7 @@ class Normalised final : public Compressor {
     std::vector<std::uint16_t> stored(2 * static_cast<std::size_t>(squares_.current().count));
     copy_to_host(squares_.valid_copy(), stored.data());
     std::vector<float> values(stored.size());
-    std::ranges::transform(stored, values.begin(), scale_value);
+    std::ranges::transform(stored, values.begin(), [](std::uint16_t bits) { return scale_value(bits); });
     save_pieces(writer.scope("squares"), flat(std::span(values)));
     writer.scope("filled_from").integer(first_name(), first_step_.value_or(exact_steps()));
   }
@@ -174,7 +174,7 @@ class Normalised final : public Compressor {
     std::vector<float> values(static_cast<std::size_t>(loaded.current().count));
     copy_to_host(loaded.current(), values.data());
     std::vector<std::uint16_t> stored(values.size());
-    std::ranges::transform(values, stored.begin(), scale_near);
+    std::ranges::transform(values, stored.begin(), [](float value) { return scale_near(value); });
     for (const FlatSpan each : {squares_.committed(), squares_.current()})
       copy_from_host(stored.data(), each);
   }
