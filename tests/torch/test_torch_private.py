@@ -498,9 +498,3 @@ if torch.__version__ >= "2.9":
         assert private_fsdp.fsdp_parameter_groups(layer)[0].replicas is stand_in
         layer(torch.ones(2)).sum().backward()
         assert layer.weight.grad.to_local().tolist() == [[7, 7]]
-
-
-def test_checkpoint_wrapper_has_one_child():
-    from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
-
-    assert list(private.own_modules(checkpoint_wrapper(torch.nn.Tanh()))) == [private.CHECKPOINTED]

@@ -120,3 +120,9 @@ def test_limits_of_recompilation():
     after = [getattr(config, name) for name in names]
     private.allow_recompiles(-3)
     assert after == [each + 3 for each in before]
+
+
+def test_checkpoint_wrapper_has_one_child():
+    from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
+
+    assert list(private.own_modules(checkpoint_wrapper(torch.nn.Tanh()))) == [private.CHECKPOINTED]
