@@ -60,7 +60,10 @@ void AutoChoice::add(const StepTime& step) {
   if (++count_ == 2 || std::ssize(steps_) == kHistory) steps_.pop_front();
   steps_.push_back(step);
   ++at_level_;
-  debt_ = std::max(debt_ - kMostProbeShare, 0.0);
+  if (debt_ == 0) return;
+  // The allowance is a share of the time, so steps that have grown since the last probe repay more.
+  const double growth = std::max(step.step_s / (compute_at_probe_s_ + wait_at_probe_s_), 1.0);
+  debt_ = std::max(debt_ - kMostProbeShare * growth, 0.0);
 }
 
 void AutoChoice::add(LinkProbe probe) {

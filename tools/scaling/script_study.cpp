@@ -183,8 +183,8 @@ std::vector<std::string> script_caveats(const Study& study) {
   if (study.metric == kTrainingLoss)
     caveats.emplace_back(
         "The loss is the training loss, averaged over the ranks and the last tenth of the steps so far. It "
-        "can "
-        "hide a gap in validation: to compare that instead, call lockstep.log_validation() in the script.");
+        "can hide a gap in validation: to compare that instead, call lockstep.log_validation() in the "
+        "script.");
   std::erase(caveats, "");
   return caveats;
 }

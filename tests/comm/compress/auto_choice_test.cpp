@@ -27,6 +27,7 @@ struct Job {
   int buckets = 5;
   double variation = 0, straggling = 0, growth = 0;
   int slow_steps = 0;
+  int jump_step = kSteps;  ///< from which on the computation takes 100 times as long
   std::uint64_t seed = 1;
 };
 
@@ -51,7 +52,7 @@ class Training {
     for (int rank = 0; rank < kRanks; ++rank)
       compute_s = std::max(compute_s, 1 + job_.straggling * uniform(random_) * uniform(random_));
     compute_s *= job_.compute_s * (1 + job_.variation * (2 * uniform(random_) - 1));
-    compute_s *= 1 + job_.growth * number / kSteps;
+    compute_s *= (1 + job_.growth * number / kSteps) * (number < job_.jump_step ? 1 : 100);
     const double backward_s = job_.backward * compute_s;
     const double link_s = job_.transfer_s(number) * kShares.at(level) * (0.9 + 0.2 * uniform(random_));
     const double last = job_.buckets == 1 ? 1 : job_.last_bucket;
@@ -205,6 +206,16 @@ TEST(AutoChoice, probes_stay_cheap_on_a_noisy_link_with_a_token_bucket) {
   const Outcome outcome = train(job);
   EXPECT_EQ(outcome.levels[20], 3U);
   EXPECT_LT(outcome.probing_s, 0.04 * outcome.total_s);
+}
+
+TEST(AutoChoice, probes_of_short_steps_do_not_delay_those_of_long_ones) {
+  for (int jump = 100; jump < 300; ++jump) {
+    Job job{.compute_s = 0.005, .latency_s = 0.002, .buckets = 1, .jump_step = jump};
+    job.transfer_s = [jump](int step) { return step < jump && step / 16 % 2 == 0 ? 0.05 : 0.008; };
+    const std::vector<std::size_t> levels = train(job).levels;
+    EXPECT_GT(levels.at(static_cast<std::size_t>(jump)), 0U) << jump;
+    EXPECT_EQ(levels.at(static_cast<std::size_t>(jump) + 25), 0U) << jump;
+  }
 }
 
 TEST(AutoChoice, leaves_a_level_that_costs_more_than_predicted) {
