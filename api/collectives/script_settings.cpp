@@ -26,7 +26,8 @@ void reply_with(const nlohmann::json& answer, const char** json) {
 
 comm::LinkProbe probe_in(const nlohmann::json& given) {
   static std::array<double, comm::kAutoLevels.size()> seconds_per_value{};
-  comm::LinkProbe probe{given["latency_s"], given["bulk_s"], given["share"], given["is_largest"], {}};
+  comm::LinkProbe probe{given["latency_s"], given["bulk_s"],     given["half_s"],
+                        given["share"],     given["is_largest"], given["ranks"]};
   for (const auto& each : given["levels"]) {
     const double values = each["cpu_values"];
     double& cost_s = seconds_per_value.at(probe.levels.size());

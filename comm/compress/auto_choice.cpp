@@ -38,7 +38,7 @@ double median_of(const std::deque<StepTime>& steps, std::int64_t last, Value val
 double probe_s(const LinkProbe& last, double step_s) {
   return std::max({kMargin * step_s, kShortestProbe_s, 2 * last.latency_s});
 }
-double cost_s(const LinkProbe& probe) { return 2 * probe.bulk_s + 4 * probe.latency_s; }
+double cost_s(const LinkProbe& probe) { return 2 * probe.bulk_s + 5 * probe.latency_s; }
 double probed_transfer_s(const LinkProbe& probe) {
   return std::max(probe.bulk_s - probe.latency_s, 1e-9) / probe.share;
 }
@@ -67,6 +67,11 @@ void AutoChoice::add(const StepTime& step) {
 }
 
 void AutoChoice::add(LinkProbe probe) {
+  // From some size on, a library takes an algorithm with more rounds, at most those of a ring. That step in
+  // the time lies in one half of the probe, so the other half shows the cost of the bytes.
+  probe.bulk_s = std::min(probe.bulk_s, probe.half_s + std::max(probe.half_s - probe.latency_s, 0.0));
+  probe.latency_s =
+      std::clamp(2 * probe.half_s - probe.bulk_s, probe.latency_s, 2 * probe.ranks * probe.latency_s);
   probe_ = std::move(probe);
   probed_at_ = count_;
   probing_until_ = 0;

@@ -1,7 +1,7 @@
 // The decisions of compress.name=auto, for `lockstep train`, scripts and own loops. A *level* is an index
 // into kAutoLevels. The caller times how long each step waits for the exchange. On request it also times a
-// *probe*: an exact all-reduce of a share of the gradients' bytes, on the idle link. From both, AutoChoice
-// predicts the wait at every level, so it never compares whole steps of different times.
+// *probe*: exact all-reduces of up to a share of the gradients' bytes, on the idle link. From both,
+// AutoChoice predicts the wait at every level, so it never compares whole steps of different times.
 #pragma once
 
 #include <array>
@@ -32,10 +32,12 @@ struct LevelCost {
 
 struct LinkProbe {
   double latency_s = 0;  ///< an all-reduce of one value
-  double bulk_s = 0;     ///< the faster of two, because a busy machine can delay either
+  double bulk_s = 0;
+  double half_s = 0;  ///< then of half as many values; the faster of two, because a busy machine delays some
   double share = 1;
-  bool is_largest = true;         ///< no larger probe is possible
-  std::vector<LevelCost> levels;  ///< those that may be selected, from the first one on
+  bool is_largest = true;  ///< no larger probe is possible
+  int ranks = 2;
+  std::vector<LevelCost> levels{};  ///< those that may be selected, from the first one on
 };
 
 struct AutoDecision {

@@ -86,7 +86,8 @@ LinkProbe TrialExchange::probe(double share, Stream& compute) {
   };
   timed_s(1);  // aligns the ranks
   const auto count = static_cast<std::int64_t>(std::ceil(share * static_cast<double>(gradients_.span.count)));
-  return {timed_s(1), std::min(timed_s(count), timed_s(count)), share, share >= 1, {}};
+  const std::int64_t half = (count + 1) / 2;
+  return {timed_s(1), timed_s(count), std::min(timed_s(half), timed_s(half)), share, share >= 1};
 }
 
 CompressorCost compressor_cost(const std::string& name, int ranks, Device device) {

@@ -110,8 +110,11 @@ def test_level_returns_to_exact_when_the_computation_grows(scripts):
     assert selected(scripts.log)[0] != "none" == selected(scripts.log)[-1]
 
 
-def test_latency_and_a_straggler_are_no_reason_to_compress(scripts):
-    scripts.write(DDP_SCRIPT, "for _ in range(12): time.sleep(0.1 + 0.2 * rank), step()")
+@pytest.mark.parametrize("width, lag_s", [(96, 0.2), (96, 0.05), (1024, 0.05)])
+def test_latency_and_a_straggler_are_no_reason_to_compress(scripts, width, lag_s):
+    """An all-reduce of all gradients takes two rounds, and that of one value takes one."""
+    loop = f"for _ in range(12): time.sleep(0.1 + {lag_s} * rank), step()"
+    scripts.write(DDP_SCRIPT.replace("96", str(width)), loop)
     scripts.run(*overrides([AUTO, "debug.link=10Gbit,40ms"]), ranks=3)
     assert selected(scripts.log) == ["none"]
 

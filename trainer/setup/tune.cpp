@@ -184,9 +184,9 @@ comm::CompressorChoice choose_compressor(const TuneRun& run, const StepOptions& 
     if (decision.probe_share > 0) {
       if (levels.empty()) levels = level_costs(run, step.exchange.compression, has_own_optimizer);
       const comm::LinkProbe probe = trial->probe(decision.probe_share, run.compute);
-      std::array times{probe.latency_s, probe.bulk_s};
+      std::array times{probe.latency_s, probe.bulk_s, probe.half_s};
       take_least(run, times);
-      choice.add(comm::LinkProbe{times[0], times[1], probe.share, probe.is_largest, levels});
+      choice.add({times[0], times[1], times[2], probe.share, probe.is_largest, run.world.size(), levels});
     }
     if (decision.level != level) trial.reset();
   }

@@ -18,9 +18,9 @@ from .step_clock import StepClock
 FIRST_STEPS = 6
 
 
-def _least(records: list[dict[str, Any]], key: str) -> list[dict[str, Any]]:
-    """Returns the record with the least value, if any has one. That leaves out stragglers."""
-    return sorted((each for each in records if key in each), key=lambda each: each[key])[:1]
+def _least(probes: list[dict[str, Any]]) -> dict[str, Any]:
+    """Returns the least times of the ranks' probes. That leaves out stragglers."""
+    return {key: min(each[key] for each in probes) for key in probes[0]}
 
 
 class Choice:
@@ -73,11 +73,12 @@ class Choice:
     def _decide(self, rows: list[list[dict[str, Any]]], costs: Callable[[], object]) -> Any:
         """Returns the decision on further steps, each of which has the times of all ranks."""
         typical = (row for row in rows if all(each["level"] == self.name for each in row))
-        probes = [best for row in rows for best in _least([e["probe"] for e in row], "bulk_s")]
+        timed = filter(None, ([each for each in row if "wait_s" in each] for row in typical))
+        probes = filter(None, ([each["probe"] for each in row if each["probe"]] for row in rows))
         request = {
             "level": self.name,
-            "steps": [best for row in typical for best in _least(row, "wait_s")],
-            "probes": [{**each, "levels": costs()} for each in probes],
+            "steps": [min(row, key=lambda each: each["wait_s"]) for row in timed],
+            "probes": [{**_least(each), "ranks": len(each), "levels": costs()} for each in probes],
         }
         reply = ask_private("choose_compressor", byref(self.handle), json.dumps(request).encode())
         if reply["level"] != self.name:

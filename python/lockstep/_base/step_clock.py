@@ -42,7 +42,9 @@ class Step:
         if self.probe:
             marks = self.probe_marks
             seconds = list(map(_seconds, marks, marks[1:]))
-            self.probe.update(latency_s=sorted(seconds[::2])[1], bulk_s=min(seconds[1::2]))
+            bulk_s, *halves_s = seconds[::2]
+            latency_s = sorted(seconds[1::2])[1]
+            self.probe.update(latency_s=latency_s, bulk_s=bulk_s, half_s=min(halves_s))
         if self.sizes:
             wait_s = sum(_seconds(*each) for each in self.waits)
             overlap_s = _seconds(self.first_bucket, self.ended) if self.first_bucket else 0
@@ -119,8 +121,8 @@ class StepClock:
         size = min(max(int(share * self.bytes) // 4, 1), LARGEST_PROBE_BYTES // 4)
         values, step = torch.zeros(size, dtype=torch.float32, device=self.device), self.step
         # The first one aligns the ranks. One delayed latency would make the link seem fast.
-        one = values[:1]
-        for each in one, one, values, one, values, one:
+        one, half = values[:1], values[size // 2 :]
+        for each in one, values, one, half, one, half, one:
             if (work := all_reduce(each)) is not None:
                 work.wait()
             step.probe_marks.append(self._mark())

@@ -20,8 +20,10 @@ struct Job {
   double compute_s = 0.2;
   std::function<double(int)> transfer_s = [](int) { return 0.2; };  ///< of all uncompressed buckets
   double latency_s = 5e-5, encode_s = 0;
-  double burst_s = 0;    ///< of a probe's transfer, which a token bucket hides
-  double jitter_s = 0;   ///< the most by which a probe's transfer is delayed
+  double burst_s = 0;   ///< of a probe's transfer, which a token bucket hides
+  double jitter_s = 0;  ///< the most by which a probe's transfer is delayed
+  double large = 0;     ///< the share of the bytes from which an all-reduce takes `rounds` latencies
+  int rounds = 1;
   double unknown_s = 0;  ///< a cost of compressing of which AutoChoice is not told
   double backward = 0.65, last_bucket = 0.2;
   int buckets = 5;
@@ -59,7 +61,7 @@ class Training {
     double done_s = 0;
     for (int bucket = 1; bucket <= job_.buckets; ++bucket) {
       const double share = bucket == job_.buckets ? last : (1 - last) / (job_.buckets - 1);
-      done_s = std::max(done_s, backward_s * bucket / job_.buckets) + share * link_s + job_.latency_s;
+      done_s = std::max(done_s, backward_s * bucket / job_.buckets) + share * link_s + latency_s(share);
     }
     const double wait_s = done_s - backward_s + (level > 0 ? job_.unknown_s : 0) + last * encode_s(level);
     const double pause_s = (number < job_.slow_steps ? 10 : 0) + (number % 200 == 199 ? 20 : 0);
@@ -69,12 +71,14 @@ class Training {
 
   LinkProbe probe(int number, double share) {
     const auto noisy = [&](double seconds) { return seconds * (0.9 + 0.25 * uniform(noise_)); };
-    LinkProbe probe{noisy(job_.latency_s),
-                    noisy(job_.latency_s + std::max(share * job_.transfer_s(number) - job_.burst_s, 0.0)) +
-                        job_.jitter_s * uniform(noise_),
-                    share,
-                    share >= 1,
-                    {}};
+    const auto timed_s = [&](double part) {
+      const double transfer_s = std::max(part * job_.transfer_s(number) - job_.burst_s, 0.0);
+      const double seconds = noisy(latency_s(part) + transfer_s);
+      return seconds + job_.jitter_s * uniform(noise_);
+    };
+    const double one_s = noisy(job_.latency_s), bulk_s = timed_s(share);
+    LinkProbe probe{one_s, bulk_s,     std::min(timed_s(share / 2), timed_s(share / 2)),
+                    share, share >= 1, kRanks};
     for (std::size_t level = 0; level < kShares.size(); ++level)
       probe.levels.push_back({kShares.at(level), noisy(encode_s(level))});
     return probe;
@@ -82,6 +86,9 @@ class Training {
 
  private:
   static double uniform(std::mt19937_64& random) { return static_cast<double>(random() >> 11) * 0x1p-53; }
+  [[nodiscard]] double latency_s(double share) const {
+    return job_.latency_s * (share < job_.large ? 1 : job_.rounds);
+  }
   [[nodiscard]] double encode_s(std::size_t level) const {
     return job_.encode_s * static_cast<double>(std::min<std::size_t>(level, 2));
   }
@@ -119,7 +126,7 @@ Outcome train(const Job& job, std::size_t first_level = 0) {
     if (decision.is_steady && !decision.note.empty()) outcome.notes.push_back(decision.note);
     if (decision.probe_share > 0) {
       probes.push_back(training.probe(step, decision.probe_share));
-      outcome.probing_s += 2 * probes.back().bulk_s + 4 * probes.back().latency_s;
+      outcome.probing_s += probes.back().bulk_s + 2 * probes.back().half_s + 4 * probes.back().latency_s;
     }
   }
   outcome.total_s += outcome.probing_s;
@@ -200,6 +207,18 @@ TEST(AutoChoice, does_not_take_the_jitter_of_a_long_latency_for_a_slow_link) {
   }
 }
 
+TEST(AutoChoice, does_not_take_further_rounds_of_a_large_all_reduce_for_a_slow_link) {
+  for (const int rounds : {2, 2 * (kRanks - 1)}) {
+    for (const double large : {1e-4, 0.01, 0.04, 0.3, 0.6, 0.9}) {
+      Job job{.compute_s = 0.2 * rounds, .latency_s = 0.04, .large = large, .rounds = rounds, .buckets = 1};
+      job.transfer_s = [](int) { return 1e-4; };
+      EXPECT_EQ(train(job).changes(), 0) << rounds << " rounds from " << large;
+      job.transfer_s = [](int) { return 1.0; };
+      EXPECT_GT(train(job).levels[12], 1U) << rounds << " rounds from " << large;
+    }
+  }
+}
+
 TEST(AutoChoice, probes_stay_cheap_on_a_noisy_link_with_a_token_bucket) {
   Job job{.compute_s = 0.01, .burst_s = 0.02, .buckets = 1};
   job.transfer_s = [](int step) { return step / 16 % 2 == 0 ? 0.15 : 0.3; };
@@ -241,7 +260,7 @@ TEST(AutoChoice, a_resumed_run_keeps_its_level_only_on_a_slow_link) {
 TEST(AutoChoice, leaves_a_level_that_is_no_longer_allowed) {
   AutoChoice choice(3);
   choice.add(StepTime{1, 0.5});
-  choice.add(LinkProbe{0, 8, 1, true, {{1}, {0.25}, {0.125}}});
+  choice.add(LinkProbe{0, 8, 4, 1, true, 2, {{1}, {0.25}, {0.125}}});
   EXPECT_EQ(choice.decide().level, 2U);
 }
 
