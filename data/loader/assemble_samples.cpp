@@ -172,10 +172,11 @@ class SamplesWithTargets final : public Assembler {
     const float* const found =
         std::find_if(columns, end, [](float value) { return std::abs(value) > kOutlier; });
     if (found == end || !watches_outliers_.exchange(false)) return;
+    const char* const cure = ", or set data.deviation, or import the data, which measures all samples";
     std::fputs(fmt::format("warning  {}: column {} is {:.3g} standard deviations from the mean that "
-                           "normalises it; check the value, or set "
-                           "data.deviation, or import the data, which measures all samples\n",
-                           dataset_.where(sample), found - columns, *found)
+                           "normalises it; check the value{}\n",
+                           dataset_.where(sample), found - columns, *found,
+                           dataset_.fact("table").empty() ? cure : "")
                    .c_str(),
                stderr);
   }

@@ -1,6 +1,7 @@
 #include "data/table/encoder.h"
 
 #include <algorithm>
+#include <cmath>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -12,6 +13,8 @@
 
 namespace lockstep::data {
 namespace {
+
+constexpr float kFarValue = 100;  ///< standard deviations
 
 /// The number that a cell spells; none where it depends on the sign that parts off decimals.
 std::optional<double> plain_number(const std::string& cell) {
@@ -46,7 +49,11 @@ std::size_t word_of(const TableColumn& column, const std::string& cell) {
 }  // namespace
 
 TableEncoder::TableEncoder(const TableSchema& schema, const TableSurvey& survey)
-    : schema_(schema), survey_(survey), target_(find(schema.target)), unseen_(schema.inputs.size()) {
+    : schema_(schema),
+      survey_(survey),
+      target_(find(schema.target)),
+      unseen_(schema.inputs.size()),
+      far_(unseen_) {
   for (const TableColumn& column : schema.inputs) {
     const auto place = find(column);
     if (!place) {
@@ -84,11 +91,10 @@ double TableEncoder::number(const TableColumn& column, const Place& place, const
       "correct or clear the cell");
 }
 
-void TableEncoder::record_unseen(std::size_t input, const std::string& cell, std::int64_t row) {
-  UnseenValues& record_unseen = unseen_[input];
-  if (record_unseen.cells++ > 0) return;
-  record_unseen.first_row = row;
-  record_unseen.first = excerpt(cell);
+void TableEncoder::UnseenValues::add(const std::string& cell, std::int64_t row) {
+  if (cells++ > 0) return;
+  first_row = row;
+  first = excerpt(cell);
 }
 
 void TableEncoder::encode(const std::vector<std::string>& cells, std::int64_t row, std::span<float> into) {
@@ -99,14 +105,15 @@ void TableEncoder::encode(const std::vector<std::string>& cells, std::int64_t ro
     const std::string& cell = cells[places_[i].cell];
     if (!column.numbers()) {
       const std::size_t word = word_of(column, cell);
-      if (word == column.words.size()) record_unseen(i, cell, row);
+      if (word == column.words.size()) unseen_[i].add(cell, row);
       if (word < column.words.size()) into[at + word] = 1;
     } else if (!is_missing_cell(unpadded_cell(cell))) {
       into[at] = static_cast<float>(number(column, places_[i], cell, row));
+      if (std::abs(into[at]) > kFarValue) far_[i].add(cell, row);
     } else if (column.gaps) {
       into[at + 1] = 1;
     } else {
-      record_unseen(i, cell, row);
+      unseen_[i].add(cell, row);
     }
     at += static_cast<std::size_t>(column.features());
   }
@@ -130,6 +137,11 @@ std::optional<double> TableEncoder::target(const std::vector<std::string>& cells
 std::vector<std::string> TableEncoder::notes() const {
   std::vector<std::string> notes;
   for (std::size_t i = 0; i < unseen_.size(); ++i) {
+    if (const UnseenValues& far = far_[i]; far.cells > 0)
+      notes.push_back(fmt::format(
+          "'{}', column '{}': {} cell(s) more than {} standard deviations from the training mean "
+          "(first: '{}' in row {}); if that marks missing values, clear the cells or import with --missing",
+          survey_.path, schema_.inputs[i].name, far.cells, kFarValue, far.first, far.first_row));
     const UnseenValues& each = unseen_[i];
     if (each.cells == 0) continue;
     const std::string where =

@@ -24,7 +24,7 @@ class TableEncoder {
   /// The class index or standardised regression target; none if the value is missing. Throws Fault::data,
   /// with row and column, for an invalid value.
   [[nodiscard]] std::optional<double> target(const std::vector<std::string>& cells, std::int64_t row) const;
-  /// Notes about unseen categories and unexpected missing values.
+  /// Notes about unseen categories, unexpected missing values, and numbers far from those of the training.
   [[nodiscard]] std::vector<std::string> notes() const;
 
  private:
@@ -35,17 +35,17 @@ class TableEncoder {
   struct UnseenValues {
     std::int64_t cells = 0, first_row = 0;
     std::string first;
+    void add(const std::string& cell, std::int64_t row);
   };
   [[nodiscard]] std::optional<Place> find(const TableColumn& column) const;
   [[nodiscard]] double number(const TableColumn& column, const Place& place, const std::string& cell,
                               std::int64_t row) const;
-  void record_unseen(std::size_t input, const std::string& cell, std::int64_t row);
 
   const TableSchema& schema_;
   const TableSurvey& survey_;
   std::vector<Place> places_;
   std::optional<Place> target_;
-  std::vector<UnseenValues> unseen_;  ///< one per input column
+  std::vector<UnseenValues> unseen_, far_;  ///< one per input column
 };
 
 }  // namespace lockstep::data

@@ -60,7 +60,7 @@ class TablePlan {
                        .named = survey_.layout.header_row > 0,
                        .columns = static_cast<std::int64_t>(survey_.columns.size()),
                        .missing = survey_.form.missing};
-    note_far_values(target);
+    find_far_values(target);
     std::vector<std::string> dropped;
     for (std::size_t i = 0; i < survey_.columns.size(); ++i) {
       if (i == target || !wanted(survey_.columns[i].name)) continue;
@@ -71,7 +71,7 @@ class TablePlan {
         note_dates(survey_.columns[i]);
         note_units(survey_.columns[i]);
         note_identifier(i);
-        note_far_values(i);
+        find_far_values(i);
         continue;
       }
       if (columns_.contains(survey_.columns[i].name)) throw refused(survey_.columns[i], why);
@@ -79,6 +79,7 @@ class TablePlan {
       if (dropped.size() <= kMostDropNotes)
         notes_.push_back(fmt::format("column '{}' is dropped: {}", dropped.back(), why));
     }
+    note_far_values();
     if (dropped.size() > kMostDropNotes)
       notes_.push_back(fmt::format("{} of the {} columns are dropped; the last is '{}'", dropped.size(),
                                    survey_.columns.size(), dropped.back()));
@@ -187,7 +188,7 @@ class TablePlan {
 
   /// Such a value is often a code for "not measured". It is outside a range of ordinary values, and farther
   /// from it than half its width, or than three times its width if the column has few values.
-  void note_far_values(std::size_t place) {
+  void find_far_values(std::size_t place) {
     if (decimal(place) == '\0') return;
     const auto& extremes = numbers(place, decimal(place)).extremes;
     const std::vector<std::pair<double, std::int64_t>> all(extremes.begin(), extremes.end());
@@ -199,13 +200,22 @@ class TablePlan {
                  all[at].first - all[at - 1].first > factor * (all[high].first - all[low].first);
         };
         for (std::size_t i = 0; i < all.size() && is_gap(low) && is_gap(high + 1); ++i)
-          if ((i < low || i > high) && all[i].second >= kFewestCodedCells &&
-              far_values_.size() < kMostDropNotes && far_values_.insert(all[i].first).second)
-            notes_.push_back(
-                fmt::format("column '{0}' has {1} in {2} cells, far from its other values: if that marks "
-                            "missing values, add --missing {1}",
-                            survey_.columns[place].name, number_text(all[i].first), all[i].second));
+          if ((i < low || i > high) && all[i].second >= kFewestCodedCells)
+            far_values_[all[i].first][place] = all[i].second;
       }
+  }
+
+  void note_far_values() {
+    std::size_t count = 0;
+    for (const auto& [value, columns] : far_values_) {
+      if (++count > kMostDropNotes) return;
+      const auto [place, cells] = *columns.begin();
+      notes_.push_back(fmt::format(
+          "column '{0}' has {1} in {2} cells, far from its other values{3}: if that marks missing values, "
+          "add --missing {1}",
+          survey_.columns[place].name, number_text(value), cells,
+          columns.size() > 1 ? fmt::format(" (also in {} more column(s))", columns.size() - 1) : ""));
+    }
   }
 
   void note_dates(const ColumnSurvey& column) {
@@ -305,7 +315,7 @@ class TablePlan {
   std::vector<std::string>& notes_;
   std::set<std::string> columns_ = spelled(wishes_.columns), leave_out_ = spelled(wishes_.leave_out),
                         categories_ = spelled(wishes_.categories);
-  std::set<double> far_values_;  ///< that have a note
+  std::map<double, std::map<std::size_t, std::int64_t>> far_values_;  ///< cells by value and column
 };
 
 }  // namespace

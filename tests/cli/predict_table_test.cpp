@@ -81,6 +81,16 @@ TEST_F(Flats, codes_of_missing_values_and_aligned_columns_hold_in_predict) {
   EXPECT_NE(rows[2][4], rows[3][4]);
 }
 
+TEST_F(Flats, predict_names_an_undeclared_code_of_missing_values) {
+  train_on_table();
+  write_text(file("a.csv"), "area,rooms,city\n900,2,Oslo\n70,-999,Oslo\n70,-99999,Oslo\n");
+  const std::string said = run("$L predict " + file("run") + " " + file("a.csv") + " 2>&1");
+  for (const char* part : {"column 'rooms': 2 cell(s) more than 100", "'-999' in row 3", "--missing"})
+    EXPECT_NE(said.find(part), std::string::npos) << said;
+  for (const char* part : {"column 'area'", "data.deviation"})
+    EXPECT_EQ(said.find(part), std::string::npos) << said;
+}
+
 TEST_F(Flats, the_words_of_a_single_column_are_not_split) {
   std::string towns;
   for (int i = 0; i < 200; ++i) towns += "New York,east\nNew Mexico,west\n";

@@ -234,6 +234,12 @@ TEST(Table, a_frequent_value_far_from_all_others_is_told) {
   EXPECT_NE(note_on(table({-9999}, 20, 50)).find("has -9999 in 20 cells"), std::string::npos);
   EXPECT_NE(note_on(table({99}, 3, 5)).find("--missing 99"), std::string::npos);
   EXPECT_NE(note_on(table({-9999}, 20, 50) + "-8888,a\n9999,b\n").find("-9999"), std::string::npos);
+  std::string two = "size,age,kind\n";
+  for (int i = 0; i < 200; ++i)
+    two += std::to_string(i < 10 ? -999 : i % 50) + "," + std::to_string(i > 190 ? -999 : i % 40) +
+           (i % 2 == 0 ? ",a\n" : ",b\n");
+  EXPECT_NE(note_on(two).find("'size' has -999 in 10 cells, far from its other values (also in 1 more"),
+            std::string::npos);
   for (const std::string& ordinary : {table({-9999}, 1, 50), table({60}, 20, 50), table({4}, 20, 2)})
     EXPECT_EQ(note_on(ordinary), "");
 }
