@@ -398,12 +398,14 @@ def test_faults_end_the_job_with_a_clear_error(scripts, project):
 def test_class_of_a_package_gets_names_and_aggregates(scripts):
     (scripts.path / "methods/signs").mkdir(parents=True)
     (scripts.path / "methods/__init__.py").write_text("class Base: average = False")
+    (scripts.path / "methods/signs/bits.py").write_text("def signs(tensor): return tensor >= 0")
     (scripts.path / "methods/signs/vote.py").write_text(
         """
 from methods import Base
+from .bits import signs
 class Vote(Base):
     def compress(self, tensor, name):
-        return [tensor >= 0], 1 + (name == "2.weight")
+        return [signs(tensor)], 1 + (name == "2.weight")
     def decompress(self, payload, size):
         return (payload[0] * 2.0 - 1) * size
     def aggregate(self, tensors):

@@ -84,10 +84,12 @@ def load(text: str) -> Callable[[], Any]:
     arguments = dict(zip(assignments[::2], map(_value, assignments[1::2])))
     given = _import(name)
     create = given if isinstance(given, type) else lambda: copy.deepcopy(given)
+    signature = inspect.signature(create)
     try:
-        inspect.signature(create).bind(**arguments)
+        signature.bind(**arguments)
     except TypeError as error:
-        hint = "pass the constructor's arguments as --set compress.own.args.NAME=VALUE"
+        names = ", ".join(signature.parameters) or "it has none"
+        hint = f"pass the constructor's arguments ({names}) as --set compress.own.args.NAME=VALUE"
         raise LockstepError(f"the compressor {text} cannot be created: {error}", hint) from None
     return functools.partial(create, **arguments)
 
@@ -101,13 +103,16 @@ def _import(name: str) -> Any:
     path, stem = os.path.abspath(file), os.path.basename(file).removesuffix(".py")
     module = sys.modules.get(stem)
     if getattr(module, "__file__", None) != path:
-        spec = importlib.util.spec_from_file_location(stem + "_" * (stem in sys.modules), path)
+        parents = list(Path(path).parents)
+        roots = [each.parent for each in parents if (each / "__init__.py").is_file()]
+        package = parents[0].relative_to(roots[-1]).parts if roots else ()  # for relative imports
+        own_name = ".".join([*package, stem + "_" * bool(package or module)])
+        spec = importlib.util.spec_from_file_location(own_name, path)
         if spec is None or spec.loader is None:
             raise LockstepError(f"'{name}' names no class", "set compress.name=FILE.py:Class")
-        parents = list(Path(path).parents)
-        packages = (each.parent for each in parents if (each / "__init__.py").is_file())
-        sys.path += map(str, [parents[0], *packages])
+        sys.path += map(str, [parents[0], *roots])
         module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+        sys.modules.setdefault(stem, module)
         try:
             spec.loader.exec_module(module)
         except Exception as error:
