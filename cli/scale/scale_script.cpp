@@ -4,10 +4,12 @@
 
 #include <algorithm>
 #include <cstdlib>
+#include <filesystem>
 #include <map>
 #include <nlohmann/json.hpp>
 #include <regex>
 #include <sstream>
+#include <utility>
 
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
@@ -26,6 +28,8 @@
 namespace lockstep::cli {
 
 namespace {
+
+namespace fs = std::filesystem;
 
 /// Whether Python code provides the function model() of a net.py.
 bool provides_model(const std::string& code) {
@@ -117,7 +121,17 @@ int script_threads() {
 std::string compressor_hash(const Config& config) {
   const std::string name = config.untracked().part("compress", "own").text("class");
   if (name.empty()) return "";
-  return fmt::format("{:08x}", name_hash(trainer::read_small_file(name.substr(0, name.rfind(':')))) >> 32);
+  const fs::path file = fs::absolute(name.substr(0, name.rfind(':'))).lexically_normal();
+  std::uint64_t hash = name_hash(trainer::read_small_file(file)), of_modules = 0;
+  std::error_code ignored;
+  for (fs::path folder = file.parent_path(); folder.has_relative_path(); folder = folder.parent_path()) {
+    const bool is_package = fs::exists(folder / "__init__.py", ignored);
+    if (!is_package && folder != file.parent_path()) break;
+    for (const auto& each : fs::directory_iterator(folder, ignored))
+      if (each.path().extension() == ".py") of_modules += name_hash(trainer::read_small_file(each.path()));
+    if (is_package) hash += std::exchange(of_modules, 0);
+  }
+  return fmt::format("{:08x}", hash >> 32);
 }
 
 bool is_script_command(const std::vector<std::string>& words) {

@@ -22,7 +22,7 @@ void refuse_foreign_options(const ScaleRequest& request);
 /// Makes `rounds` launch the script of `study`. Throws Fault::config if a point cannot be launched.
 void launch_script(const scaling::Study& study, scaling::Rounds& rounds);
 
-/// Returns a hash of the file of the config's own compressor, or an empty text if it has none.
+/// Returns a hash of the config's own compressor and of the packages that contain it, or an empty text.
 [[nodiscard]] std::string compressor_hash(const Config& config);
 
 }  // namespace lockstep::cli

@@ -206,8 +206,8 @@ std::vector<std::string> diagnosis_of(const Study& study, const std::vector<Row>
     const Row& row = fastest_of(last);
     advice.push_back(describe_bottleneck(reference_of(rows, row), row));
     if (const std::string& remedy = row.point->script.remedy; !remedy.empty())
-      advice.push_back(
-          fmt::format("Verdict of the last launch on {}: {}", ranks_text(row.point->ranks), remedy));
+      advice.push_back(fmt::format("Verdict of the last launch on {}{}: {}", ranks_text(row.point->ranks),
+                                   settings_text(row.curve->settings, " with "), remedy));
   }
   if (std::ranges::any_of(rows, &Row::apart))
     advice.emplace_back(

@@ -132,7 +132,7 @@ struct Point {
   ScriptFindings script = {};
   Synchronisation sync = {};
   std::vector<std::string> unused_settings = {};  ///< the keys of `settings` that its launches did not use
-  std::string compressor_hash = {};               ///< of the file of its own compressor
+  std::string compressor_hash = {};               ///< of the code of its own compressor
   [[nodiscard]] bool same_as(const Point& other) const {
     return ranks == other.ranks && batch == other.batch && settings == other.settings;
   }

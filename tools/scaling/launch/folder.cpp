@@ -51,6 +51,8 @@ bool calibrates_script(const Study& study, const ForecastRequest& forecast) {
   });
 }
 
+bool is_measured(const Point& point) { return !point.launches.empty(); }
+
 /// Writes the report, tables and figures, and prints the results.
 void publish_report(const Study& study, const std::string& folder) {
   const StudyReport report = study_report(study);
@@ -97,8 +99,7 @@ std::optional<Study> stored_study(const std::string& folder) {
 
 void merge_stored_study(const std::string& folder, bool queued, Study& study) {
   std::optional<Study> before = stored_study(folder);
-  const auto measured = [](const Point& point) { return !point.launches.empty(); };
-  if (!before || (!queued && std::ranges::none_of(before->points, measured))) return;
+  if (!before || (!queued && std::ranges::none_of(before->points, is_measured))) return;
   if (!before->script && !study.script)
     require_same_config(folder, before->config, study.config);
   else if (const std::string difference = script_difference(*before, study); !difference.empty())
@@ -145,6 +146,9 @@ int run_study(const Rounds& rounds, const ForecastRequest& forecast, const Signa
       failures.push_back(error);
     }
   };
+  const auto is_kept = [&](const Point& point) { return rounds.covers(point) && is_measured(point); };
+  if (rounds.minutes > 0 && std::ranges::any_of(study.points, is_kept))
+    std::printf("keeping earlier launches: if imported modules or data have changed, use another --output\n");
   print_choice_plan(rounds, study);
   bool running = measure(rounds, signals, study, failures);
   int largest = 0;
