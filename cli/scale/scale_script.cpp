@@ -9,7 +9,6 @@
 #include <nlohmann/json.hpp>
 #include <regex>
 #include <sstream>
-#include <utility>
 
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
@@ -122,15 +121,14 @@ std::string compressor_hash(const Config& config) {
   const std::string name = config.untracked().part("compress", "own").text("class");
   if (name.empty()) return "";
   const fs::path file = fs::absolute(name.substr(0, name.rfind(':'))).lexically_normal();
-  std::uint64_t hash = name_hash(trainer::read_small_file(file)), of_modules = 0;
+  std::uint64_t hash = name_hash(trainer::read_small_file(file));
   std::error_code ignored;
-  for (fs::path folder = file.parent_path(); folder.has_relative_path(); folder = folder.parent_path()) {
-    const bool is_package = fs::exists(folder / "__init__.py", ignored);
-    if (!is_package && folder != file.parent_path()) break;
+  fs::path root = file.parent_path();  // from which the outermost package is imported
+  for (fs::path folder = root; folder.has_relative_path(); folder = folder.parent_path())
+    if (fs::exists(folder / "__init__.py", ignored)) root = folder.parent_path();
+  for (fs::path folder = file.parent_path(); folder != root; folder = folder.parent_path())
     for (const auto& each : fs::directory_iterator(folder, ignored))
-      if (each.path().extension() == ".py") of_modules += name_hash(trainer::read_small_file(each.path()));
-    if (is_package) hash += std::exchange(of_modules, 0);
-  }
+      if (each.path().extension() == ".py") hash += name_hash(trainer::read_small_file(each.path()));
   return fmt::format("{:08x}", hash >> 32);
 }
 

@@ -202,12 +202,12 @@ def test_edited_compressor_is_measured_again(scale, tmp_path):
 
 
 def test_edited_package_of_a_compressor_is_measured_again(scale, tmp_path):
-    (tmp_path / "mine/topk").mkdir(parents=True)
+    (tmp_path / "mine/sparse/topk").mkdir(parents=True)
     (tmp_path / "mine/__init__.py").write_text("KEPT = 100")
     code = (Path(__file__).parent / "nets/compressors.py").read_text().replace("// 100", "// KEPT")
-    (tmp_path / "mine/topk/own.py").write_text(code + "from .. import KEPT")
+    (tmp_path / "mine/sparse/topk/own.py").write_text(code + "from ... import KEPT")
     (tmp_path / "ddp.py").write_text(DDP_SCRIPT.replace("96", "512") + "for _ in range(99): step()")
-    command = "--ranks 2 --set compress.name=mine/topk/own.py:TopK -- ddp.py"
+    command = "--ranks 2 --set compress.name=mine/sparse/topk/own.py:TopK -- ddp.py"
     assert "keeping earlier launches" not in scale(command)
     before = float(rows(tmp_path)[0]["wire_bytes_per_step"])
     said = scale(command)
