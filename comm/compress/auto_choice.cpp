@@ -67,8 +67,8 @@ void AutoChoice::add(const StepTime& step) {
 }
 
 void AutoChoice::add(LinkProbe probe) {
-  // From some size on, a library takes an algorithm with more rounds, at most those of a ring. That step in
-  // the time lies in one half of the probe, so the other half shows the cost of the bytes.
+  // Above a size threshold, a library switches to an algorithm with more rounds, at most those of a ring. The
+  // threshold is in one half of the probe's size range, so the other half gives the bandwidth.
   probe.bulk_s = std::min(probe.bulk_s, probe.half_s + std::max(probe.half_s - probe.latency_s, 0.0));
   probe.latency_s =
       std::clamp(2 * probe.half_s - probe.bulk_s, probe.latency_s, 2 * probe.ranks * probe.latency_s);
