@@ -298,7 +298,8 @@ def test_first_call_names_the_fault_of_a_class(scripts):
     scripts.write(
         """
         import lockstep, mine, torch
-        from lockstep._base.own_compressor import OwnCompressor, register
+        from lockstep._base.compressor_classes import register
+        from lockstep._base.own_compressor import OwnCompressor
         in_context = "ScaleInContext PlacesInContext SignsInContext"
         for name in f"Flat Half NumberInPayload {in_context} Raises KeepsFunction".split():
             torch.manual_seed(0)

@@ -10,7 +10,7 @@ from typing import Any, NoReturn, cast
 
 import torch
 
-from .._base import compressor_server, own_compressor
+from .._base import compressor_classes, compressor_server
 from .._base import torch_private
 from .._base.job import job
 from .._base.library import ArgumentError, LockstepError
@@ -30,7 +30,7 @@ def _component(kind: str, text: Any) -> dict[str, object]:
     if text is None:
         return {}
     if kind == "compress" and (not isinstance(text, str) or ".py:" in text):
-        name = text if isinstance(text, str) else own_compressor.register(text)
+        name = text if isinstance(text, str) else compressor_classes.register(text)
         return {"compress.name": "own", "compress.own.class": name}
     name, _, options = str(text).partition(":")
     pairs = [option.split("=", 1) for option in options.split(",") if option]

@@ -18,7 +18,7 @@ from typing import NoReturn, TypeVar
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
-from .._base import compressor_server, job, own_compressor, stop
+from .._base import compressor_classes, compressor_server, job, stop
 from .._base.library import COMMUNICATION, CONFIG, STOPPED, LockstepError
 from .._base.messages import as_error
 from .._base.relaxed.rule import Rule, resolve
@@ -164,7 +164,7 @@ class Launcher:
             self.restart.command, self.directory.path, self.directory.rank, self.directory.note
         )
         if name := options.compression.on_device["own"]["class"]:
-            own_compressor.load(name)
+            compressor_classes.load(name)
             compressor_server.install()
         workers.install(preloads_script=not is_frozen)
         if self.probe is not None:

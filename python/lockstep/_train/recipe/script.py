@@ -21,7 +21,7 @@ from typing import Any
 from torch import nn
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
-from ..._base import compressor_server, own_compressor
+from ..._base import compressor_classes, compressor_server
 from ..._base.library import LockstepError
 from ..._base.messages import note
 from ..seeds import seed_host
@@ -226,7 +226,7 @@ class Script:
         """Imports FILE.py:Class, whose file counts as a local module wherever it is."""
         with self._in_directory():
             self.local.roots.append(os.path.dirname(os.path.abspath(name.rpartition(".py:")[0])))
-            own_compressor.load(name)
+            compressor_classes.load(name)
         compressor_server.install()
 
     def _refusing_to_train(
