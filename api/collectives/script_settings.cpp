@@ -24,18 +24,13 @@ void reply_with(const nlohmann::json& answer, const char** json) {
   *json = text.c_str();
 }
 
-comm::LinkProbe probe_in(const nlohmann::json& given) {
-  static std::array<double, comm::kAutoLevels.size()> seconds_per_value{};
-  comm::LinkProbe probe{given["latency_s"], given["bulk_s"],     given["half_s"],
-                        given["share"],     given["is_largest"], given["ranks"]};
-  for (const auto& each : given["levels"]) {
-    const double values = each["cpu_values"];
-    double& cost_s = seconds_per_value.at(probe.levels.size());
-    if (values > 0 && cost_s == 0)
-      cost_s = comm::compressor_cost(comm::kAutoLevels.at(probe.levels.size()), 2).seconds_per_value;
-    probe.levels.push_back({each["share"], values * cost_s, each["overlaps"]});
-  }
-  return probe;
+/// All levels have the normalised format, whose time hardly depends on its bits.
+comm::LevelCost level_in(const nlohmann::json& given) {
+  static double seconds_per_value = 0;
+  const double values = given["cpu_values"];
+  if (values > 0 && seconds_per_value == 0)
+    seconds_per_value = comm::compressor_cost("int4", 2).seconds_per_value;
+  return {given["share"], values * seconds_per_value, given["overlaps"]};
 }
 
 }  // namespace
@@ -83,7 +78,8 @@ extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks
   });
 }
 
-/// For python/lockstep/_base/auto_compression.py. Passes the "steps" and "probes" of a JSON request to
+/// For python/lockstep/_base/auto_compression.py. Passes the "steps", "probes" and "levels" of a JSON request
+/// to
 /// `*choice`, which it creates if that is not at the request's "level". Without a request, it frees it.
 extern "C" int lockstep_private_choose_compressor(comm::AutoChoice** choice, const char* request,
                                                   const char** json) {
@@ -96,12 +92,17 @@ extern "C" int lockstep_private_choose_compressor(comm::AutoChoice** choice, con
     if (own == nullptr || own->level() != level) own = std::make_unique<comm::AutoChoice>(level);
     for (const auto& each : asked["steps"])
       own->add(comm::StepTime{each["step_s"], each["wait_s"], each["hidden_s"], each["last_share"]});
-    for (const auto& each : asked["probes"]) own->add(probe_in(each));
-    const comm::AutoDecision decision = own->decide();
+    for (const auto& each : asked["probes"])
+      own->add(comm::LinkProbe{each["latency_s"], each["bulk_s"], each["half_s"], each["share"],
+                               each["is_largest"], each["ranks"]});
+    std::vector<comm::LevelCost> levels;
+    for (const auto& each : asked["levels"]) levels.push_back(level_in(each));
+    const comm::AutoDecision decision = own->decide(levels);
     *choice = own.release();
     reply_with({{"level", comm::kAutoLevels.at(decision.level)},
                 {"probe_share", decision.probe_share},
                 {"steps", decision.steps},
+                {"parts", decision.parts},
                 {"note", decision.note},
                 {"is_steady", decision.is_steady}},
                json);

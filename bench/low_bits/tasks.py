@@ -18,14 +18,11 @@ class Task(NamedTuple):
     model: nn.Module
     draw: Callable[[int, bool], Tensor]  # returns that many training or validation samples
     batch: int
-    steps: int
     rate: float
     optimizer: str = "adamw"
     clip: float = 1.0
+    passes: int = 1  # backward passes per step, without no_sync()
     validation: int = 32  # batches
-
-    def rate_in(self, step: int) -> float:
-        return self.rate * min((step + 1) * 10 / self.steps, 1 - 0.9 * step / self.steps)
 
 
 class Inputs(NamedTuple):
@@ -34,11 +31,10 @@ class Inputs(NamedTuple):
     images: Path  # 28 x 28 images and their labels, as gzipped IDX files
     labels: Path
     encoder: str  # a BERT model, by name or directory
-    small: bool  # for one CPU core
 
 
 def _tensor(data: bytes, dtype: torch.dtype = torch.uint8) -> Tensor:
-    return torch.frombuffer(bytearray(data), dtype=dtype).long().to(torch.get_default_device())
+    return torch.frombuffer(bytearray(data), dtype=dtype).long()
 
 
 def _windows(tokens: Tensor, length: int) -> Callable[[int, bool], Tensor]:
@@ -58,13 +54,12 @@ def _rows(rows: Tensor) -> Callable[[int, bool], Tensor]:
 
 
 def _cross_entropy(logits: Tensor, targets: Tensor) -> Tensor:
-    return -logits.log_softmax(-1).gather(-1, targets[..., None]).mean()
+    return functional.cross_entropy(logits.flatten(0, -2), targets.flatten())
 
 
 class Block(nn.Module):
-    def __init__(self, width: int, is_causal: bool = True) -> None:
+    def __init__(self, width: int) -> None:
         super().__init__()
-        self.is_causal = is_causal
         self.qkv = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, 3 * width, bias=False))
         self.out = nn.Linear(width, width)
         self.mlp = nn.Sequential(
@@ -73,10 +68,8 @@ class Block(nn.Module):
 
     def forward(self, x: Tensor) -> Tensor:
         query, key, value = self.qkv(x).unflatten(-1, (3, 4, -1)).permute(2, 0, 3, 1, 4)
-        scores = query @ key.mT / math.sqrt(key.shape[-1])
-        if self.is_causal:
-            scores = scores + torch.full(scores.shape[-2:], -math.inf).triu(1)
-        x = x + self.out((scores.softmax(-1) @ value).transpose(1, 2).flatten(2))
+        attended = functional.scaled_dot_product_attention(query, key, value, is_causal=True)
+        x = x + self.out(attended.transpose(1, 2).flatten(2))
         return x + self.mlp(x)
 
 
@@ -85,7 +78,8 @@ class Gpt(nn.Module):
         super().__init__()
         self.tokens, self.places = nn.Embedding(vocabulary, width), nn.Embedding(context, width)
         self.blocks = nn.Sequential(*(Block(width) for _ in range(layers)))
-        self.head = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, vocabulary))
+        self.head = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, vocabulary, bias=False))
+        self.head[1].weight = self.tokens.weight
         for each in self.parameters():
             if each.ndim == 2:
                 nn.init.normal_(each, std=0.02)
@@ -95,31 +89,43 @@ class Gpt(nn.Module):
         return _cross_entropy(self.head(self.blocks(x)), windows[:, 1:])
 
 
+def _tokens(inputs: Inputs) -> Tensor:
+    return _tensor(inputs.tokens.read_bytes(), torch.int16) % 2**16
+
+
 def gpt(inputs: Inputs) -> Task:
+    """Eight rows of the embedding share a block, and three quarters of the tokens never occur."""
+    return Task(Gpt(50257, 32, 2, 16), _windows(_tokens(inputs), 17), 16, 5e-3)
+
+
+def accumulation(inputs: Inputs) -> Task:
+    return gpt(inputs)._replace(passes=8)
+
+
+def characters(inputs: Inputs) -> Task:
     text = _tensor(inputs.text.read_bytes())
-    if inputs.small:
-        return Task(Gpt(128, 144, 4, 32), _windows(text, 33), 8, 400, 2e-3, validation=64)
-    return Task(Gpt(128, 256, 4, 64), _windows(text, 65), 32, 600, 1.5e-3, validation=64)
+    return Task(Gpt(128, 96, 2, 32), _windows(text, 33), 8, 3e-3, validation=64)
 
 
 def muon(inputs: Inputs) -> Task:
-    return gpt(inputs)._replace(optimizer="muon", rate=3e-3)
-
-
-def vocabulary(inputs: Inputs) -> Task:
-    """Five rows of the embedding share a block, and most rows have no gradient in a step."""
-    tokens = _tensor(inputs.tokens.read_bytes(), torch.int16) % 2**16
-    if inputs.small:
-        tokens = tokens.unique(return_inverse=True)[1].clamp(max=3999)
-        return Task(Gpt(4000, 32, 1, 16), _windows(tokens, 17), 16, 300, 5e-3, validation=64)
-    return Task(Gpt(50257, 48, 2, 32), _windows(tokens, 33), 16, 600, 5e-3, validation=64)
+    return characters(inputs)._replace(optimizer="muon")
 
 
 def _images(inputs: Inputs) -> Tensor:
-    """Returns rows of a label and its pixels."""
+    """Returns rows of a label and its pixels in [0, 1]."""
     labels = _tensor(gzip.decompress(inputs.labels.read_bytes())[8:])
     pixels = _tensor(gzip.decompress(inputs.images.read_bytes())[16:]).view(-1, 784)
-    return torch.cat([labels[:, None], pixels / 127.5 - 1], 1)
+    return torch.cat([labels[:, None], pixels / 255], 1)
+
+
+class Mlp(nn.Sequential):
+    def forward(self, rows: Tensor) -> Tensor:
+        return _cross_entropy(super().forward(rows[:, 1:]), rows[:, 0].long())
+
+
+def mlp(inputs: Inputs) -> Task:
+    layers = nn.Linear(784, 256), nn.ReLU(), nn.Linear(256, 128), nn.ReLU(), nn.Linear(128, 10)
+    return Task(Mlp(*layers), _rows(_images(inputs)), 64, 1e-3, clip=math.inf, validation=128)
 
 
 class Cnn(nn.Module):
@@ -141,103 +147,61 @@ class Cnn(nn.Module):
 
 def cnn(inputs: Inputs) -> Task:
     draw = _rows(_images(inputs))
-    return Task(
-        Cnn(8 if inputs.small else 32),
-        draw,
-        64,
-        600,
-        0.02,
-        optimizer="sgd",
-        clip=math.inf,
-        validation=128,
-    )
+    return Task(Cnn(24), draw, 32, 0.02, optimizer="sgd", clip=math.inf, validation=256)
 
 
-class Denoiser(nn.Module):
-    """A transformer on patches. As in DiT, its gates and its last layer start at zero."""
-
-    def __init__(self, width: int, layers: int) -> None:
+class Factors(nn.Module):
+    def __init__(self, words: int, width: int) -> None:
         super().__init__()
-        self.patches, self.places = nn.Linear(49, width), nn.Embedding(16, width)
-        self.time = nn.Sequential(nn.Linear(32, width), nn.SiLU())
-        self.blocks = nn.ModuleList(Block(width, is_causal=False) for _ in range(layers))
-        self.gates, self.head = nn.Linear(width, 2 * layers * width), nn.Linear(width, 49)
-        nn.init.normal_(self.places.weight, std=0.1)
-        for each in *self.gates.parameters(), *self.head.parameters():
-            nn.init.zeros_(each)
+        self.left, self.right = nn.Embedding(words, width), nn.Embedding(words, width)
+        for each in self.parameters():
+            nn.init.normal_(each, std=0.1)
 
-    def forward(self, rows: Tensor) -> Tensor:
-        time, image, noise = rows.split([1, 784, 784], 1)
-        angle = (time * math.pi / 2)[..., None]
-        image = image.reshape(-1, 4, 7, 4, 7).transpose(2, 3).reshape(-1, 16, 49)
-        noise = noise.reshape(-1, 16, 49)
-        x = self.patches(angle.cos() * image + angle.sin() * noise) + self.places.weight
-        gates = self.gates(self.time((angle * torch.arange(32)).cos())).chunk(
-            2 * len(self.blocks), -1
-        )
-        for block, shift, gate in zip(self.blocks, gates[::2], gates[1::2]):
-            x = x + gate * (block(x + shift) - x)
-        return (self.head(x) - noise).square().mean()
+    def forward(self, cells: Tensor) -> Tensor:
+        products = self.left(cells[:, 0].long()) * self.right(cells[:, 1].long())
+        return (products.sum(1) - cells[:, 2]).square().mean()
 
 
-def diffusion(inputs: Inputs) -> Task:
-    images = _rows(_images(inputs)[:, 1:])
-
-    def draw(count: int, validates: bool) -> Tensor:
-        parts = torch.rand(count, 1), images(count, validates), torch.randn(count, 784)
-        return torch.cat(parts, 1)
-
-    if inputs.small:
-        return Task(Denoiser(64, 1), draw, batch=16, steps=400, rate=4e-3, validation=64)
-    return Task(Denoiser(128, 4), draw, batch=64, steps=600, rate=2e-3, validation=64)
-
-
-class Lora(nn.Module):
-    def __init__(self, frozen: nn.Linear, rank: int = 8) -> None:
-        super().__init__()
-        self.frozen = frozen
-        self.down = nn.Linear(frozen.in_features, rank, bias=False)
-        self.up = nn.Linear(rank, frozen.out_features, bias=False)
-        nn.init.zeros_(self.up.weight)
-
-    def forward(self, x: Tensor) -> Tensor:
-        return self.frozen(x) + 2 * self.up(self.down(x))
+def factors(inputs: Inputs) -> Task:
+    """Predicts the pointwise mutual information of neighbouring tokens, for pairs that it has not
+    seen. Most rows of both tables have no gradient in a step."""
+    _, tokens, counts = _tokens(inputs).unique(return_inverse=True, return_counts=True)
+    pairs, together = (tokens[:-1] * len(counts) + tokens[1:]).unique(return_counts=True)
+    left, right = pairs // len(counts), pairs % len(counts)
+    information = (together / (counts[left] * counts[right])).log()
+    is_common = torch.minimum(counts[left], counts[right]) >= 10
+    words, indices = torch.stack([left, right], 1)[is_common].unique(return_inverse=True)
+    targets = information[is_common] - information[is_common].mean()
+    cells = torch.cat([indices, targets[:, None]], 1)[torch.randperm(len(targets))]
+    return Task(Factors(len(words), 16), _rows(cells), 256, 0.01, clip=math.inf, validation=128)
 
 
 class MaskedWords(nn.Module):
-    """A frozen BERT with adapters, which predicts every fourth token from its embedding."""
+    """The first layer of a BERT, which predicts every fourth token from its frozen embedding."""
 
     def __init__(self, bert: Any, words: Tensor, mask: int) -> None:
         super().__init__()
         self.bert, self.words, self.mask = bert.requires_grad_(False).eval(), words, mask
-        for layer in bert.encoder.layer:
-            attention = layer.attention.self
-            attention.query, attention.value = Lora(attention.query), Lora(attention.value)
-            layer.output.dense = Lora(layer.output.dense)
-        self.bias = nn.Parameter(torch.zeros(len(words)))
+        del bert.encoder.layer[1:]
+        bert.encoder.requires_grad_()
+        self.table = bert.embeddings.word_embeddings(words)
 
     def forward(self, windows: Tensor) -> Tensor:
         is_masked = torch.arange(windows.shape[1]) % 4 == 2
         x = self.bert.embeddings(torch.where(is_masked, self.mask, self.words[windows]))
-        x = self.bert.encoder(x)[0][:, 2::4]
-        logits = x @ self.bert.embeddings.word_embeddings(self.words).T + self.bias
-        return _cross_entropy(logits, windows[:, 2::4])
+        return _cross_entropy(self.bert.encoder(x)[0][:, 2::4] @ self.table.T, windows[:, 2::4])
 
 
-def lora(inputs: Inputs) -> Task:
+def finetuning(inputs: Inputs) -> Task:
     import transformers
 
     tokenizer = transformers.AutoTokenizer.from_pretrained(inputs.encoder)
     bert = transformers.AutoModel.from_pretrained(inputs.encoder, attn_implementation="eager")
     tokens = tokenizer(inputs.text.read_text(), verbose=False)["input_ids"]
     places = {word: place for place, word in enumerate(collections.Counter(tokens))}
-    bert = bert.to(torch.get_default_device(), torch.float32)
-    if inputs.small:
-        del bert.encoder.layer[1:]
-    model = MaskedWords(bert, torch.tensor(list(places)), tokenizer.mask_token_id)
-    draw = _windows(torch.tensor([places[each] for each in tokens]), 32)
-    batch, steps = (8, 120) if inputs.small else (32, 400)
-    return Task(model, draw, batch, steps, rate=2e-3, validation=64)
+    model = MaskedWords(bert.float(), torch.tensor(list(places)), tokenizer.mask_token_id)
+    draw = _windows(torch.tensor([places[each] for each in tokens]), 16)
+    return Task(model, draw, 8, 3e-4, validation=256)
 
 
 class Regression(nn.Module):
@@ -259,7 +223,8 @@ def units(inputs: Inputs) -> Task:
     def draw(count: int, validates: bool) -> Tensor:
         return torch.randn(count, 64)
 
-    return Task(Regression(), draw, 64, 400, 6e-4, optimizer="adam", clip=math.inf)
+    return Task(Regression(), draw, 64, 3e-4, optimizer="adam", clip=math.inf)
 
 
-TASKS = {each.__name__: each for each in (gpt, muon, vocabulary, cnn, diffusion, lora, units)}
+ORDINARY = gpt, accumulation, mlp, cnn, factors, finetuning
+TASKS = {each.__name__: each for each in (*ORDINARY, characters, muon, units)}

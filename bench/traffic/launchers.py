@@ -36,17 +36,22 @@ FOR_SPEED = ["--width=256", "--layers=4", "--batch=1", "--steps=16"]
 
 
 def launch_command(
-    program: Path, settings: list[str] | None, script: list[str], per_host: int
+    program: Path,
+    settings: list[str] | None,
+    script: list[str],
+    per_host: int,
+    uses_mpi: bool = True,
 ) -> list[str]:
     """Returns the command for the login host that starts the script on both hosts."""
-    environment = ["env", "GLOO_SOCKET_IFNAME=eth0", "OMP_NUM_THREADS=1"]
-    if settings is not None:
-        options = [f"--set={each}" for each in settings]
-        mpirun = ["mpirun", "-n", str(2 * per_host)]
-        return [*mpirun, *environment, str(program), "run", *options, *script]
-    torchrun = [*environment, sys.executable, "-m", "torch.distributed.run", "--nnodes=2"]
-    torchrun += [f"--nproc-per-node={per_host}", "--master-addr=n1"]
-    first, second = (shlex.join([*torchrun, f"--node-rank={node}", *script]) for node in range(2))
+    launcher = ["env", "GLOO_SOCKET_IFNAME=eth0", "OMP_NUM_THREADS=1"]
+    if settings is None:
+        launcher += [sys.executable, "-m", "torch.distributed.run"]
+    else:
+        launcher += [str(program), "run", *(f"--set={each}" for each in settings)]
+        if uses_mpi:
+            return ["mpirun", "-n", str(2 * per_host), *launcher, *script]
+    launcher += ["--nnodes=2", f"--nproc-per-node={per_host}", "--master-addr=n1"]
+    first, second = (shlex.join([*launcher, f"--node-rank={node}", *script]) for node in range(2))
     return ["bash", "-c", f"on n2 {shlex.quote(second)} & on n1 {shlex.quote(first)} && wait $!"]
 
 

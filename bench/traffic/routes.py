@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """The step time of one DDP script on two emulated hosts: under torchrun, under mpirun with
-`lockstep run`, and under `lockstep run --nnodes 2`.
+`lockstep run`, and under `lockstep run --nnodes 2`, each also with compress.name=auto.
 
     tests/cluster/slow_link.sh --mbit 1000 -- bench/traffic/routes.py build/release/lockstep
 
@@ -40,8 +40,8 @@ def train(args: argparse.Namespace) -> None:
     optimizer = torch.optim.SGD(net.parameters(), lr=0.01)
     x = torch.randn(args.batch, args.width)
     Path(args.files, f"rank-{dist.get_rank()}").write_text(str(os.getpid()))
-    for _ in range(args.turns + 1):
-        for step in range(UNTIMED_STEPS + args.steps):
+    for turn in range(args.turns + 1):
+        for step in range(UNTIMED_STEPS + (args.steps if turn else args.first_steps)):
             if step == UNTIMED_STEPS:
                 began = time.perf_counter()
             optimizer.zero_grad()
@@ -57,17 +57,17 @@ def train(args: argparse.Namespace) -> None:
 
 def commands(args: argparse.Namespace) -> dict[str, list[list[str]]]:
     """Returns the launchers of each job: one for mpirun, otherwise one for each host."""
-    run = [str(Path(args.lockstep).resolve()), "run", *(f"--set={each}" for each in args.set)]
+    run = [str(Path(args.lockstep).resolve()), "run"]
 
     def on_hosts(launcher: list[str], port: int) -> list[list[str]]:
         meeting = ["--nnodes=2", "--master-addr=n1", f"--master-port={port}"]
         return [[f"n{node + 1}", *launcher, *meeting, f"--node-rank={node}"] for node in (0, 1)]
 
-    jobs = {
-        "torchrun": on_hosts([sys.executable, "-m", "torch.distributed.run"], 29500),
-        "mpirun": [["", "mpirun", "-n", "2", *run]],
-        "--nnodes": on_hosts(run, 29501),
-    }
+    jobs = {"torchrun": on_hosts([sys.executable, "-m", "torch.distributed.run"], 29500)}
+    for port, setting in enumerate(args.settings.split(","), 29501):
+        launcher = [*run, f"--set={setting}"] if setting else run
+        jobs[f"mpirun {setting}"] = [["", "mpirun", "-n", "2", *launcher]]
+        jobs[f"--nnodes {setting}"] = on_hosts(launcher, port)
     return jobs
 
 
@@ -119,10 +119,9 @@ def compare(args: argparse.Namespace) -> None:
         with tempfile.TemporaryDirectory() as directory:
             for name, own in measure(args, Path(directory)).items():
                 times.setdefault(name, []).extend(own)
-    reference = "mpirun" if args.set else "torchrun"
-    print(f"| launcher | step (ms) | relative to {reference}, with quartiles |\n|---|--:|--:|")
+    print("| launcher | step (ms) | relative to torchrun, with quartiles |\n|---|--:|--:|")
     for name, own in times.items():
-        ratios = [each / other for each, other in zip(own, times[reference])]
+        ratios = [each / other for each, other in zip(own, times["torchrun"])]
         low, middle, high = statistics.quantiles(ratios)
         print(f"| {name} | {statistics.median(own):.1f} | {middle:.3f} ({low:.2f} to {high:.2f}) |")
 
@@ -130,8 +129,11 @@ def compare(args: argparse.Namespace) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("lockstep")
-    parser.add_argument("--set", action="append", default=[], help="a setting of `lockstep run`")
-    sizes = dict(width=256, layers=4, batch=384, steps=70, turns=8, launches=4)
+    parser.add_argument(
+        "--settings", default=",compress.name=auto", help="one for each job, or none"
+    )
+    sizes = dict(width=256, layers=4, batch=384, steps=70, turns=5, launches=1)
+    sizes["first-steps"] = 60  # of the untimed first turn, in which auto decides
     for option, default in sizes.items():
         parser.add_argument(f"--{option}", type=int, default=default)
     parser.add_argument("--files", help=argparse.SUPPRESS)

@@ -3,9 +3,9 @@
 `lockstep run`. It prints the tables of "Time to a loss" in docs/benchmarks/communication.md, and
 draws time-to-loss.svg.
 
-char_gpt.py trains on two emulated hosts with one rank each. `auto` trains to the end on each link.
-The loss of the other methods does not depend on the link, so they train once per seed, and only
-their first steps are timed on each link.
+The GPT of ../low_bits/tasks.py trains on two emulated hosts with one rank each. `auto` trains to
+the end on each link. The loss of the other methods does not depend on the link, so they train once
+per seed, and only their first steps are timed on each link.
 
 It needs matplotlib, and what tests/cluster/slow_link.sh needs. The same command continues an
 interrupted measurement.
@@ -27,9 +27,7 @@ from typing import Any
 import matplotlib.pyplot as plt
 from launchers import HERE, SLOW_LINK, launch_command
 
-MODEL = "--width=192", "--layers=2", "--batch=32", "--fused"
-STEPS, EVERY, FIRST_EVALUATION = 160, 8, 112
-SEEDS = "10,11,12"
+STEPS, EVERY, FIRST_EVALUATION = 1000, 50, 600
 TOLERANCE = 0.02  # nats above torchrun's final loss
 RATIOS = 0.1, 1, 6, 20  # R: the time of an fp32 all-reduce, divided by the compute time
 AUTO = "compress.name=auto"
@@ -38,17 +36,18 @@ AUTO = "compress.name=auto"
 METHODS = {
     "torchrun": ["none"],
     "bf16 hook": ["bf16"],
-    "PowerSGD hook": ["powersgd:8", "powersgd:16", "powersgd:32"],
+    "PowerSGD hook": ["powersgd:4", "powersgd:8", "powersgd:15"],  # from 16 on, it sends all
     "post-local SGD": ["post_local_sgd:8", "post_local_sgd:4", "post_local_sgd:2"],
     "Lockstep, auto": [AUTO],
     "Lockstep, across_sites": ["preset=across_sites"],
 }
-Run = dict[str, Any]  # what char_gpt.py prints
+Run = dict[str, Any]  # what script.py prints
 
 
 class Benchmark:
     def __init__(self, args: argparse.Namespace) -> None:
-        self.program, self.text = args.program.resolve(), args.text.resolve()
+        self.program, self.seeds = args.program.resolve(), args.seeds
+        self.inputs = [str(each.resolve()) for each in args.inputs]
         self.output: Path = args.output.resolve()
         self.output.mkdir(parents=True, exist_ok=True)
 
@@ -57,19 +56,16 @@ class Benchmark:
         stored = self.output / f"{setting}-{mbit}-{steps}.log"
         if not stored.exists():
             ours = [setting] if "=" in setting else None
-            script = [str(HERE / "observed.py"), "none" if ours else setting, SEEDS]
-            script += [str(HERE / "char_gpt.py"), str(self.text), *MODEL, "--seed={seed}"]
-            script += [
-                f"--steps={steps}",
-                f"--eval-every={EVERY}",
-                f"--eval-from={FIRST_EVALUATION}",
-            ]
+            script = [str(HERE / "observed.py"), "none" if ours else setting, self.seeds]
+            script += [str(HERE.parent / "low_bits/script.py"), "gpt", *self.inputs]
+            script += ["--seed={seed}", f"--steps={STEPS}", f"--stop={steps}"]
+            script += [f"--eval-every={EVERY}", f"--eval-from={FIRST_EVALUATION}"]
             command = [SLOW_LINK, "--mbit", str(mbit), "--"]
-            command += launch_command(self.program, ours, script, 1)
+            command += launch_command(self.program, ours, script, 1, uses_mpi=False)
             with stored.with_suffix(".partial").open("w") as file:
                 subprocess.run(command, cwd=self.output, stdout=file, stderr=file, check=False)
             # PyTorch sometimes aborts the interpreter while that exits.
-            if stored.with_suffix(".partial").read_text().count('{"loss"') < len(SEEDS.split(",")):
+            if stored.with_suffix(".partial").read_text().count('{"loss"') <= self.seeds.count(","):
                 sys.exit(f"a launch has failed; see {stored.with_suffix('.partial')}")
             stored.with_suffix(".partial").rename(stored)
         return stored.read_text()
@@ -78,12 +74,12 @@ class Benchmark:
         return list(map(json.loads, re.findall(r"^{.*", self.log(setting, mbit, steps), re.M)))
 
     def compute_s(self) -> float:
-        times = (each for run in self.runs("alone", 0, 16) for each in run["seconds"][3:])
+        times = (each for run in self.runs("alone", 0, 40) for each in run["seconds"][3:])
         return float(statistics.median(times))
 
     def mbit(self, ratio: float) -> int:
         """Returns the rate of the link. On two ranks, an all-reduce sends each gradient once."""
-        megabits = 32 * self.runs("alone", 0, 16)[0]["parameters"] / 1e6
+        megabits = 32 * self.runs("alone", 0, 40)[0]["parameters"] / 1e6
         return int(float(f"{megabits / (ratio * self.compute_s()):.2g}"))
 
     def steps_to_target(self, runs: list[Run]) -> float:
@@ -97,7 +93,7 @@ class Benchmark:
         return math.inf
 
     def seconds(self, setting: str, ratio: float) -> list[float]:
-        """Returns three times from the first step to the target."""
+        """Returns the time of each seed from the first step to the target."""
         mbit = self.mbit(ratio)
         if setting == AUTO:
             timed = self.runs(AUTO, mbit)
@@ -105,7 +101,7 @@ class Benchmark:
         else:
             # Few steps suffice if the link takes most of their time.
             is_slow = ratio > 1 and setting in ("none", "bf16")
-            count, steady = (3, 1) if is_slow else (8, 4) if ratio > 1 else (40, 32)
+            count, steady = (6, 4) if is_slow else (24, 16) if ratio > 1 else (72, 64)
             timed, steps = self.runs(setting, mbit, count), self.steps_to_target(self.runs(setting))
         if steps == math.inf:
             return []
@@ -122,19 +118,17 @@ class Benchmark:
 
 
 def draw(times: dict[str, dict[int, list[float]]], file: Path) -> None:
-    """Draws the median speed-up over torchrun, and the range of the three times."""
+    """Draws the median speed-up over torchrun, for the methods that reach the loss."""
     plt.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "", "font.size": 11})
     figure, axes = plt.subplots(figsize=(7.5, 3.4), layout="constrained")
     colours = ["#555555", "#e69f00", "#009e73", "#cc79a7", "#0072b2", "#56b4e9"]
     baseline = {mbit: statistics.median(each) for mbit, each in times["torchrun"].items()}
     for (method, points), colour, marker in zip(times.items(), colours, "s^vDoP"):
         rows = {
-            mbit: sorted(baseline[mbit] / s for s in each) for mbit, each in points.items() if each
+            mbit: baseline[mbit] / statistics.median(each) for mbit, each in points.items() if each
         }
-        least, middle, most = ([row[column] for row in rows.values()] for column in range(3))
-        label = method if rows else f"{method}: misses the loss"
-        axes.plot(list(rows), middle, label=label, color=colour, marker=marker)
-        axes.vlines(list(rows), least, most, color=colour)
+        if rows:
+            axes.plot(list(rows), list(rows.values()), label=method, color=colour, marker=marker)
     axes.set(xscale="log", xlabel="bandwidth between the hosts", ylim=(0, None))
     axes.set(ylabel="speed-up to the same loss")
     labels = [f"{mbit:,} Mbit/s\n(R = {ratio:g})" for mbit, ratio in zip(baseline, RATIOS)]
@@ -149,7 +143,8 @@ def draw(times: dict[str, dict[int, list[float]]], file: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path, help="the lockstep executable")
-    parser.add_argument("text", type=Path, help="Tiny Shakespeare")
+    parser.add_argument("inputs", type=Path, nargs=4, help="as for ../low_bits/script.py")
+    parser.add_argument("--seeds", default="1")
     parser.add_argument("--output", type=Path, default=Path("runs/time-to-loss"))
     benchmark = Benchmark(parser.parse_args())
     chosen = {"Lockstep, auto": AUTO}

@@ -16,15 +16,12 @@ constexpr double kMargin = 0.05;
 constexpr double kClearGain = 0.25, kClearGain_s = 0.02;
 /// A median of five steps ignores a pause, such as an evaluation.
 constexpr std::int64_t kFewestSteps = 5, kWindow = 8, kHistory = 32;
+/// The first rest. Each further one is twice as long, so that failed trials take a vanishing share of a run.
 constexpr std::int64_t kRestSteps = 400;
 /// The shortest transfer of a probe exceeds a time slice. All probes take this share of the run.
-constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.004;
-/// Noise and a token bucket cause further probes. These get this share of the run, and a few steps on credit.
-constexpr double kMostProbeShare = 0.02, kProbeCredit = 4;
-/// A measured excess holds for so many steps, and only under like conditions.
-constexpr double kExcessSteps = 1000;
-
-bool are_alike(double one, double other) { return one < 2 * other && other < 2 * one; }
+constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.01;
+/// A part of the exchange takes up to three rounds, so it should last several times as long.
+constexpr double kLatenciesPerPart = 8, kMostParts = 1 << 20;
 
 template <class Value>
 double median_of(const std::deque<StepTime>& steps, std::int64_t last, Value value) {
@@ -38,12 +35,8 @@ double median_of(const std::deque<StepTime>& steps, std::int64_t last, Value val
 double probe_s(const LinkProbe& last, double step_s) {
   return std::max({kMargin * step_s, kShortestProbe_s, 2 * last.latency_s});
 }
-double cost_s(const LinkProbe& probe) { return 2 * probe.bulk_s + 5 * probe.latency_s; }
 double probed_transfer_s(const LinkProbe& probe) {
   return std::max(probe.bulk_s - probe.latency_s, 1e-9) / probe.share;
-}
-bool is_long_enough(const LinkProbe& probe, double step_s) {
-  return probe.is_largest || probe.bulk_s - probe.latency_s >= probe_s(probe, step_s) / 4;
 }
 
 /// Returns the finest level that waits for less than `share` of its step, or is about the fastest.
@@ -57,34 +50,37 @@ std::size_t finest(const std::vector<double>& waits, double compute_s, double sh
 }  // namespace
 
 void AutoChoice::add(const StepTime& step) {
-  if (++count_ == 2 || std::ssize(steps_) == kHistory) steps_.pop_front();
+  if (std::ssize(steps_) == kHistory) steps_.pop_front();
   steps_.push_back(step);
-  ++at_level_;
-  if (debt_ == 0) return;
-  // The allowance is a share of the time, so steps that have grown since the last probe repay more.
-  const double growth = std::max(step.step_s / (compute_at_probe_s_ + wait_at_probe_s_), 1.0);
-  debt_ = std::max(debt_ - kMostProbeShare * growth, 0.0);
+  ++count_, ++at_level_;
+  wait_s_ = median_of(steps_, std::min(at_level_, kWindow), [](const StepTime& each) { return each.wait_s; });
+  compute_s_ = median_of(steps_, 2 * kWindow,
+                         [](const StepTime& each) { return std::max(each.step_s - each.wait_s, 1e-9); });
+  debt_s_ = std::max(debt_s_ - kProbeShare * step_s(), 0.0);
 }
 
 void AutoChoice::add(LinkProbe probe) {
+  debt_s_ += 2 * probe.bulk_s + 2 * probe.half_s + 3 * probe.latency_s;
   // Above a size threshold, a library switches to an algorithm with more rounds, at most those of a ring. The
   // threshold is in one half of the probe's size range, so the other half gives the bandwidth.
-  probe.bulk_s = std::min(probe.bulk_s, probe.half_s + std::max(probe.half_s - probe.latency_s, 0.0));
-  probe.latency_s =
-      std::clamp(2 * probe.half_s - probe.bulk_s, probe.latency_s, 2 * probe.ranks * probe.latency_s);
-  probe_ = std::move(probe);
-  probed_at_ = count_;
+  // The rest of a burst can shorten the bulk, but not the halves after it.
+  const double most_latency_s = 2 * probe.ranks * probe.latency_s;
+  probe.bulk_s = std::max(probe.bulk_s, 2 * probe.half_s - most_latency_s);
+  probe.bulk_s = std::min(probe.bulk_s, 2 * probe.half_s - probe.latency_s);
+  probe.latency_s = 2 * probe.half_s - probe.bulk_s;
+  probe_ = probe;
   probing_until_ = 0;
-  has_new_probe_ = true;
+  is_probe_short_ = !probe.is_largest && probe.bulk_s - probe.latency_s < probe_s(probe, step_s()) / 4;
+  has_new_probe_ = !is_probe_short_;
+  if (has_new_probe_) transfer_s_ = probed_transfer_s(probe);
 }
 
 /// Returns the time of the uncompressed transfers if they were the only cause of the wait.
-double AutoChoice::most_transfer_s() const {
-  const double share = level_ < probe_.levels.size() ? probe_.levels[level_].share : 1;
+double AutoChoice::most_transfer_s(const LevelCost& own) const {
   const auto explained_s = [](const StepTime& each) {
     return std::min(each.wait_s + each.hidden_s, each.wait_s / std::max(each.last_share, 1e-9));
   };
-  return std::max(median_of(steps_, std::min(at_level_, kWindow), explained_s), 1e-9) / share;
+  return std::max(median_of(steps_, std::min(at_level_, kWindow), explained_s), 1e-9) / own.share;
 }
 
 double AutoChoice::link_wait_s(const LevelCost& level, double transfer_s) const {
@@ -95,100 +91,115 @@ double AutoChoice::link_wait_s(const LevelCost& level, double transfer_s) const 
   return sum_s / static_cast<double>(steps_.size());
 }
 
-/// Encoding counts as a wait, because it takes time from the backward pass if there is no spare core. A level
-/// without a measurement gets an optimistic prediction, which its first steps then correct.
-std::vector<double> AutoChoice::predicted_waits() {
-  const double transfer_s = std::min(probed_transfer_s(probe_), most_transfer_s());
-  const LevelCost& own = probe_.levels[level_];
-  const double own_s = link_wait_s(own, transfer_s), ratio = transfer_s / compute_s_;
+/// Encoding counts as a wait, because it takes time from the backward pass if there is no spare core. The
+/// part of the measured wait that the link does not explain remains at a finer level. A coarser one saves at
+/// most its bytes.
+std::vector<double> AutoChoice::predicted_waits(const std::vector<LevelCost>& levels) const {
+  const LevelCost& own = levels[level_];
+  const double transfer_s = std::min(transfer_s_, most_transfer_s(own)), own_s = link_wait_s(own, transfer_s);
   const double excess_s = std::max(wait_s_ - own.encode_s - own_s, 0.0);
-  excess_.at(level_) = {excess_s, ratio, count_};
   std::vector<double> waits;
-  for (const LevelCost& level : probe_.levels) {
-    const Excess& known = excess_.at(waits.size());
-    const bool holds = static_cast<double>(count_ - known.step) < kExcessSteps &&
-                       are_alike(ratio, known.transfer_per_compute);
+  for (const LevelCost& level : levels) {
     const double link_s = link_wait_s(level, transfer_s), saved_s = transfer_s * (own.share - level.share);
-    double wait_s = link_s + (holds ? known.seconds : saved_s > 0 ? 0 : excess_s);
-    if (saved_s >= 0) wait_s = std::max(wait_s, own_s + excess_s - saved_s);  // it saves only its bytes
+    const double wait_s = saved_s > 0 ? std::max(link_s, own_s + excess_s - saved_s) : link_s + excess_s;
     waits.push_back(level.encode_s + wait_s);
   }
   return waits;
 }
 
-/// Sets wanted_ from a new probe, and returns whether it is certain.
-bool AutoChoice::changes_level() {
-  const std::size_t earlier = std::exchange(wanted_, std::min(level_, probe_.levels.size() - 1));
-  if (wanted_ < level_) return true;
-  const std::vector<double> waits = predicted_waits();
-  const std::size_t usual = finest(waits, compute_s_, kMargin),
-                    strict = finest(waits, compute_s_, kMargin / 2);
-  const double step_s = compute_s_ + waits[level_];
-  const auto gains = [&](std::size_t level) { return waits[level_] - waits[level] >= kMargin * step_s; };
-  if (strict < level_ || gains(usual)) {
-    wanted_ = usual;
-  } else if (gains(strict)) {
-    wanted_ = strict;
+std::size_t AutoChoice::best_level(const std::vector<double>& waits) const {
+  const std::size_t usual = finest(waits, compute_s_, kMargin);
+  const bool gains = waits[level_] - waits[usual] >= kMargin * step_s();
+  return gains || finest(waits, compute_s_, kMargin / 2) < level_ ? usual : level_;
+}
+
+/// Takes the best level by a new probe, and returns whether to move there. Noise can spoil one probe, so a
+/// small gain needs a second one.
+bool AutoChoice::confirms(std::size_t best, double gain_s) {
+  const std::size_t earlier = std::exchange(probed_best_, best);
+  if (best == level_) {
+    is_refuted_ = is_probe_early_;
+    return false;
   }
-  if (waits[level_] - waits[wanted_] >= std::max(kClearGain * step_s, kClearGain_s)) return true;
-  // Under like conditions, only a gain justifies an early return to a level.
-  const Excess& left = excess_.at(wanted_);
-  if (!gains(wanted_) && count_ - left.step < kRestSteps &&
-      are_alike(left.transfer_per_compute, excess_.at(level_).transfer_per_compute))
-    wanted_ = level_;
-  const bool agrees = earlier != level_ && (earlier > level_) == (wanted_ > level_);
-  return wanted_ != level_ && agrees && at_level_ >= kFewestSteps;
+  if (gain_s >= std::max(kClearGain * step_s(), kClearGain_s)) return true;
+  return earlier != level_ && at_level_ >= kFewestSteps;
 }
 
-/// Returns the share of a probe that is due now, or 0.
-double AutoChoice::next_probe() const {
-  const double step_s = compute_s_ + wait_s_, duration_s = probe_s(probe_, step_s);
-  if (count_ < probing_until_ || debt_ > kProbeCredit || (level_ == 0 && wait_s_ < kMargin * step_s))
-    return 0;
-  const double change_s = wait_s_ - wait_at_probe_s_;
-  const bool has_jumped =
-      std::abs(change_s) > std::max(kMargin * step_s, std::min(wait_s_, wait_at_probe_s_) / 2);
-  if (probe_.levels.empty() || (has_jumped && change_s > 0)) return duration_s / most_transfer_s();
-  const auto age = static_cast<double>(count_ - probed_at_);
-  const bool is_due = has_jumped || !are_alike(compute_s_, compute_at_probe_s_) ||
-                      !is_long_enough(probe_, step_s) || (wanted_ != level_ && age >= 2) ||
-                      cost_s(probe_) <= kProbeShare * age * step_s;
-  // A token bucket lets a small probe pass at once, so the size must not swing around that of the bucket.
-  const double most = sufficient_share_ > probe_.share ? sufficient_share_ : 1;
-  const double share = std::max(duration_s / probed_transfer_s(probe_), probe_.share / 4);
-  return is_due ? std::min({share, 16 * probe_.share, most}) : 0;
+/// A coarser level must have made the step shorter, and a finer one not much longer.
+bool AutoChoice::has_failed(const Trial& trial, double cost_s) const {
+  return trial.cost_s - cost_s < (trial.level < level_ ? kMargin / 2 : -kMargin) * step_s();
 }
 
-AutoDecision AutoChoice::decide() {
+AutoDecision AutoChoice::move_to(std::size_t level, const LevelCost& cost, const char* reason) {
+  before_ = fmt::format("{:.1f} ms with {}", 1e3 * wait_s_, kAutoLevels.at(level_));
+  level_ = probed_best_ = level, at_level_ = 0, has_note_ = true, reason_ = reason;
+  return {.level = level_, .note = selection(), .parts = parts(cost)};
+}
+
+/// Returns the share of a probe that is due now, or 0. A series begins with the fewest bytes that may
+/// suffice. It grows in bounded steps, because a token bucket lets a small probe pass at once.
+double AutoChoice::next_probe(const LevelCost& own, bool wants_move) {
+  if (count_ < probing_until_ || (level_ == 0 && wait_s_ < kMargin * step_s())) return 0;
+  const double duration_s = probe_s(probe_, step_s());
+  if (is_probe_short_) return std::min(duration_s / probed_transfer_s(probe_), 16 * probe_.share);
+  is_probe_early_ = debt_s_ > 0;
+  return is_probe_early_ && (is_refuted_ || !wants_move) ? 0 : duration_s / most_transfer_s(own);
+}
+
+int AutoChoice::parts(const LevelCost& level) const {
+  if (transfer_s_ == 0) return 0;
+  const double busy_s = std::max(transfer_s_ * level.share, steps_.back().hidden_s);
+  return static_cast<int>(std::clamp(busy_s / (kLatenciesPerPart * probe_.latency_s), 1.0, kMostParts));
+}
+
+AutoDecision AutoChoice::decide(const std::vector<LevelCost>& levels) {
+  if (level_ >= levels.size()) {
+    trial_.reset();
+    return move_to(levels.size() - 1, levels.back(), "");
+  }
   if (at_level_ == 0) return {.level = level_, .note = has_note_ ? selection() : ""};
-  wait_s_ = median_of(steps_, std::min(at_level_, kWindow), [](const StepTime& each) { return each.wait_s; });
-  compute_s_ = median_of(steps_, 2 * kWindow,
-                         [](const StepTime& each) { return std::max(each.step_s - each.wait_s, 1e-9); });
-  if (std::exchange(has_new_probe_, false)) {
-    wait_at_probe_s_ = wait_s_, compute_at_probe_s_ = compute_s_;
-    debt_ += cost_s(probe_) / (compute_s_ + wait_s_);
-    const bool is_valid = is_long_enough(probe_, compute_s_ + wait_s_);
-    if (is_valid) sufficient_share_ = probe_.share;
-    if (is_valid && changes_level()) {
-      before_ = fmt::format("{:.1f} ms with {}", 1e3 * wait_s_, kAutoLevels.at(level_));
-      level_ = wanted_, at_level_ = 0, has_note_ = true;
-      return {.level = level_, .note = selection()};
+  const std::vector<double> waits = predicted_waits(levels);
+  const Trial own{level_, waits[level_]};
+  if (trial_ && at_level_ >= kFewestSteps) {
+    const Trial earlier = *std::exchange(trial_, std::nullopt);
+    if (earlier.level < levels.size() && has_failed(earlier, own.cost_s)) {
+      rest_steps_ = std::max(2 * rest_steps_, kRestSteps);
+      trial_ = own, rest_until_ = count_ + rest_steps_, rest_step_s_ = compute_s_ + earlier.cost_s;
+      return move_to(earlier.level, levels[earlier.level],
+                     ". It returns, because the last change has not helped");
     }
   }
-  const double share = std::min(next_probe(), 1.0);
-  if (level_ == 0 && wait_s_ < kMargin * (compute_s_ + wait_s_)) wanted_ = 0;
+  const bool rests = count_ < rest_until_ && step_s() < 2 * rest_step_s_;
+  const std::size_t best = trial_ || rests ? level_ : best_level(waits);
+  if (std::exchange(has_new_probe_, false) && confirms(best, own.cost_s - waits[best])) {
+    trial_ = own;
+    return move_to(best, levels[best], "");
+  }
+  const double share = std::min(next_probe(levels[level_], best != level_), 1.0);
   if (share > 0) probing_until_ = count_ + kHistory;
-  const bool is_steady = at_level_ >= kFewestSteps && count_ >= probing_until_ && wanted_ == level_;
-  AutoDecision decision{level_, share, is_steady ? int{kWindow} : 1, has_note_ ? selection() : "", is_steady};
+  const bool is_steady = at_level_ >= kFewestSteps && count_ >= probing_until_;
+  AutoDecision decision{level_,
+                        share,
+                        is_steady ? int{kWindow} : 1,
+                        has_note_ ? selection() : "",
+                        is_steady,
+                        parts(levels[level_])};
   has_note_ = has_note_ && !is_steady;
   return decision;
 }
 
 std::string AutoChoice::selection() const {
   const std::string start = fmt::format("compress.name=auto selects {}", kAutoLevels.at(level_));
-  if (at_level_ == 0) return before_.empty() ? "" : start + ": the wait per step was " + before_;
-  return fmt::format("{}: the wait per step {}is {:.1f} ms, in addition to {:.1f} ms of other work", start,
-                     before_.empty() ? "" : "was " + before_ + ", and ", 1e3 * wait_s_, 1e3 * compute_s_);
+  if (at_level_ == 0) return before_.empty() ? "" : start + ": the wait per step was " + before_ + reason_;
+  std::string reason = reason_;
+  if (before_.empty() && transfer_s_ > 0)
+    reason = fmt::format(
+        ". Compressing would not shorten the step: the link needs {:.1f} ms for the bytes, "
+        "and its latency is {:.1f} ms",
+        1e3 * transfer_s_, 1e3 * probe_.latency_s);
+  return fmt::format("{}: the wait per step {}is {:.1f} ms, in addition to {:.1f} ms of other work{}", start,
+                     before_.empty() ? "" : "was " + before_ + ", and ", 1e3 * wait_s_, 1e3 * compute_s_,
+                     reason);
 }
 
 }  // namespace lockstep::comm

@@ -1,12 +1,14 @@
 // The decisions of compress.name=auto, for `lockstep train`, scripts and own loops. A *level* is an index
 // into kAutoLevels. The caller times how long each step waits for the exchange. On request it also times a
 // *probe*: exact all-reduces of up to a share of the gradients' bytes, on the idle link. From both,
-// AutoChoice predicts the wait at every level, so it never compares whole steps of different times.
+// AutoChoice predicts the wait at every level, so it never compares whole steps of different times. Each
+// move is a *trial*: if the measured wait contradicts the prediction, it is undone, and a *rest* follows.
 #pragma once
 
 #include <array>
 #include <cstdint>
 #include <deque>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -37,7 +39,6 @@ struct LinkProbe {
   double share = 1;
   bool is_largest = true;  ///< no larger probe is possible
   int ranks = 2;
-  std::vector<LevelCost> levels{};  ///< those that may be selected, from the first one on
 };
 
 struct AutoDecision {
@@ -46,6 +47,7 @@ struct AutoDecision {
   int steps = 1;           ///< until the next decision
   std::string note;        ///< on the latest change, for the log; empty after the first steady decision
   bool is_steady = false;
+  int parts = 0;  ///< the most that the exchange should have, given the latency; 0 before a probe
 };
 
 struct CompressorChoice {
@@ -56,39 +58,51 @@ struct CompressorChoice {
 /// Follows one exchange. Equal calls give equal decisions.
 class AutoChoice {
  public:
-  explicit AutoChoice(std::size_t level = 0) : level_(level), wanted_(level), has_note_(level == 0) {}
-  /// A step at the current level. The first one is soon dropped, because it connects and allocates.
+  explicit AutoChoice(std::size_t level = 0) : level_(level), probed_best_(level), has_note_(level == 0) {}
+  /// A step at the current level.
   void add(const StepTime& step);
   void add(LinkProbe probe);
-  [[nodiscard]] AutoDecision decide();
+  /// `levels` are those that may be selected, from the first one on. Before a probe, and at the first level,
+  /// that one suffices.
+  [[nodiscard]] AutoDecision decide(const std::vector<LevelCost>& levels);
   [[nodiscard]] std::size_t level() const { return level_; }
 
  private:
-  /// The part of a level's measured wait that the link does not explain, and the conditions at that time.
-  struct Excess {
-    double seconds = 0, transfer_per_compute = 0;
-    std::int64_t step = 0;
+  /// The level before a move, and what it cost per step.
+  struct Trial {
+    std::size_t level = 0;
+    double cost_s = 0;
   };
 
-  [[nodiscard]] double most_transfer_s() const;
+  [[nodiscard]] double step_s() const { return compute_s_ + wait_s_; }
+  [[nodiscard]] double most_transfer_s(const LevelCost& own) const;
   [[nodiscard]] double link_wait_s(const LevelCost& level, double transfer_s) const;
-  [[nodiscard]] std::vector<double> predicted_waits();
-  [[nodiscard]] bool changes_level();
-  [[nodiscard]] double next_probe() const;
+  [[nodiscard]] std::vector<double> predicted_waits(const std::vector<LevelCost>& levels) const;
+  [[nodiscard]] std::size_t best_level(const std::vector<double>& waits) const;
+  [[nodiscard]] bool confirms(std::size_t best, double gain_s);
+  [[nodiscard]] bool has_failed(const Trial& trial, double cost_s) const;
+  [[nodiscard]] AutoDecision move_to(std::size_t level, const LevelCost& cost, const char* reason);
+  [[nodiscard]] double next_probe(const LevelCost& own, bool wants_move);
+  [[nodiscard]] int parts(const LevelCost& level) const;
   [[nodiscard]] std::string selection() const;
 
-  std::size_t level_, wanted_;  ///< wanted_: by the previous probe
+  std::size_t level_, probed_best_;  ///< the latter by the last probe
   bool has_note_;
-  std::string before_;  ///< the wait at the previous level, as text
+  std::string before_, reason_;  ///< the wait at the previous level, and why it has been left
   std::deque<StepTime> steps_;
-  std::int64_t count_ = 0, at_level_ = 0, probed_at_ = 0;  ///< in steps
-  double wait_s_ = 0, compute_s_ = 0, wait_at_probe_s_ = 0, compute_at_probe_s_ = 0;
-  LinkProbe probe_;
-  double sufficient_share_ = 0;     ///< of the last probe that was long enough
-  double debt_ = 0;                 ///< the time of the probes beyond their allowance, in steps
-  std::int64_t probing_until_ = 0;  ///< a probe that has not arrived by then is lost
+  std::int64_t count_ = 0, at_level_ = 0;  ///< in steps
+  double wait_s_ = 0, compute_s_ = 0;
+  LinkProbe probe_;  ///< the latest
   bool has_new_probe_ = false;
-  std::array<Excess, kAutoLevels.size()> excess_{};
+  bool is_probe_early_ = false;     ///< a wanted move has caused it, before it was due
+  bool is_refuted_ = false;         ///< it has not confirmed that move, so the next one must be due
+  bool is_probe_short_ = false;     ///< it has to be repeated with more bytes
+  double transfer_s_ = 0;           ///< of all uncompressed gradients; 0 before a probe
+  double debt_s_ = 0;               ///< the time of the probes beyond their allowance
+  std::int64_t probing_until_ = 0;  ///< a probe that has not arrived by then is lost
+  std::optional<Trial> trial_;
+  std::int64_t rest_steps_ = 0, rest_until_ = 0;
+  double rest_step_s_ = 0;  ///< the rest holds only for steps like this one
 };
 
 }  // namespace lockstep::comm

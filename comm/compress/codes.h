@@ -116,25 +116,25 @@ LOCKSTEP_INLINE constexpr float ternary_value(std::uint32_t code) {
                             static_cast<std::int32_t>((code >> 1) & 1u));
 }
 
-// ---- the normalised format (normalised.h); bench/low_bits has chosen the constants
+// ---- the normalised format (normalised.h)
 
-inline constexpr std::int32_t kFillSteps = 8;  // the first exchanges send 8 bits, and fill the mean squares
+inline constexpr std::int32_t kFillSteps = 8;          // the first exchanges fill the mean squares
+inline constexpr int kFillBits = 16;                   // they send bfloat16, which keeps small values
 inline constexpr std::int32_t kMemorySteps = 50;       // a decay of 0.98
-inline constexpr std::uint16_t kLeastSquare = 0x3180;  // 2^-28, as the upper half of a float
+inline constexpr std::uint16_t kLeastSquare = 0x2180;  // 2^-60, as the upper half of a float
 inline constexpr float kLeastExtent = 1e-30f;  // smaller blocks are zero, so that no scale is subnormal
-inline constexpr std::uint16_t kPlainBlock = 0x8000;  // in a scale: the values were not divided by units
+inline constexpr std::uint16_t kPlainBlock = 0x8000;  // in a scale: the block is not divided or rotated
 inline constexpr std::uint16_t kInfiniteScale = 0x7f80;
+/// So many new zeros are a mask or an unused row. Fewer arise by chance, as in sums of bfloat16.
+inline constexpr float kManyZeros = 8;
 
 /// The square root, or up to 6 % more: half the exponent.
 LOCKSTEP_INLINE constexpr float rough_root(float x) {
   return std::bit_cast<float>((std::bit_cast<std::uint32_t>(x) >> 1) + 0x1fc00000u);
 }
-LOCKSTEP_INLINE constexpr std::uint16_t floored(std::uint16_t square) {
-  return square < kLeastSquare ? std::uint16_t{kLeastSquare} : square;
-}
-/// rough_root() of a running mean square, in 16-bit arithmetic.
+/// rough_root() of a running mean square, in 16-bit arithmetic. It is 0 for a weight without gradients.
 LOCKSTEP_INLINE constexpr float unit_of(std::uint16_t square) {
-  return scale_value(static_cast<std::uint16_t>((floored(square) >> 1) + 0x1fc0));
+  return scale_value(static_cast<std::uint16_t>(square == 0 ? 0 : (square >> 1) + 0x1fc0));
 }
 /// The factor that brings a block with this largest magnitude into [-1, 1], so that its squares stay in
 /// range. It is 0 for a block of zeros, or with NaN or Inf.
@@ -145,27 +145,45 @@ LOCKSTEP_INLINE constexpr float shrinking(float extent) {
 /// The sums of squares of a block's shrunk values, its units, and their quotients.
 struct BlockSums {
   float values, units, quotients;
+  float surprises;  ///< 1 for each zero that has a unit, and kManyZeros for each value that has none
 
-  /// Whether dividing by the units multiplies the squared error by at most 2, 16 or 1,024 with 2, 4 or 8
-  /// bits. Units that match the values leave it unchanged.
-  [[nodiscard]] LOCKSTEP_INLINE constexpr bool fit(int bits) const {
-    return quotients * units <= values * static_cast<float>(64 << 3 * bits / 2);
-  }
-  [[nodiscard]] LOCKSTEP_INLINE constexpr float sent(int bits) const {
-    return fit(bits) ? quotients : values;
+  /// Whether the block is divided and rotated. Dividing may multiply the squared error of 256 values by at
+  /// most 16. That limit holds for all bits, so that more bits are finer for every weight.
+  [[nodiscard]] LOCKSTEP_INLINE constexpr bool fit() const {
+    return surprises < kManyZeros && quotients * units < values * (16 * 256);
   }
   /// 1 / the best distance between levels for normal values (Max 1960), times the mean excess of
   /// rough_root().
   [[nodiscard]] LOCKSTEP_INLINE constexpr float levels_per_unit(int bits) const {
-    return (bits == 2 ? 16.4f : bits == 4 ? 48.7f : 530.0f) / rough_root(sent(bits));
+    return (bits == 2 ? 16.4f : bits == 4 ? 48.7f : 530.0f) / rough_root(quotients);
   }
   /// <y, y> / <y, codes> for the rotated block y, before shrinking.
-  [[nodiscard]] LOCKSTEP_INLINE constexpr std::uint16_t scale(float extent, float product, int bits) const {
-    if (is_nonfinite(extent) || extent < kLeastExtent) return extent < kLeastExtent ? 0 : kInfiniteScale;
-    return static_cast<std::uint16_t>(scale_near(sent(bits) / product * extent) |
-                                      (fit(bits) ? 0 : kPlainBlock));
+  [[nodiscard]] LOCKSTEP_INLINE constexpr std::uint16_t scale(float extent, float product) const {
+    return scale_near(quotients / product * extent);
   }
 };
+
+/// The largest code of a plain block. Its codes are the integers up to that magnitude, zero included.
+LOCKSTEP_INLINE constexpr std::int32_t plain_top(int bits) { return (1 << (bits - 1)) - 1; }
+/// The scale of a plain block, without kPlainBlock.
+LOCKSTEP_INLINE constexpr std::uint16_t plain_scale(float extent, int bits) {
+  if (shrinking(extent) == 0) return extent < kLeastExtent ? 0 : kInfiniteScale;
+  return bits == kFillBits ? kUnitScale : scale_above(extent / static_cast<float>(plain_top(bits)));
+}
+/// Rounds up or down at random, so that the mean is right. The value's own bits are the key, so that a step
+/// needs no seed, also within a CUDA graph.
+LOCKSTEP_INLINE constexpr std::int32_t plain_level(float scaled, std::uint32_t index, int bits) {
+  if (bits == kFillBits) return scale_near(scaled);
+  const float raised =
+      std::bit_cast<float>(magnitude_bits(scaled)) + random_unit(std::bit_cast<std::uint32_t>(scaled), index);
+  const auto top = static_cast<float>(plain_top(bits));
+  const auto steps = static_cast<std::int32_t>(raised < top ? raised : top);
+  return plain_top(bits) + (scaled < 0 ? -steps : steps);
+}
+LOCKSTEP_INLINE constexpr float plain_code(std::int32_t level, int bits) {
+  return bits == kFillBits ? scale_value(static_cast<std::uint16_t>(level))
+                           : static_cast<float>(level - plain_top(bits));
+}
 
 /// The nearest level, from 0 to 2^bits - 1. The clamped sum is positive, so cutting is flooring.
 LOCKSTEP_INLINE constexpr std::int32_t level_of(float scaled, int bits) {
@@ -178,12 +196,15 @@ LOCKSTEP_INLINE constexpr std::int32_t odd_code(std::int32_t level, int bits) {
 }
 
 /// The mean square after an exchange that `age` others have preceded. `value` is relative to the largest of
-/// its block. Once they are filled, a spike raises a mean square by at most 30 %.
+/// its block. Once they are filled, a spike raises a mean square by at most 30 %. It is 0 only as long as all
+/// values have been.
 LOCKSTEP_INLINE constexpr std::uint16_t next_square(std::uint16_t stored, float value, std::int32_t age) {
   const float weight = 1.0f / static_cast<float>(age < kMemorySteps ? age + 1 : kMemorySteps);
-  const float old = scale_value(floored(stored)), square = value * value;
-  const float most = old * (age < kFillSteps ? 0x1p28f : 16.0f);
-  return scale_near(old + weight * ((square < most ? square : most) - old));
+  const float old = scale_value(stored), square = value * value;
+  const float most = age < kFillSteps || stored == 0 ? 1.0f : 16 * old;
+  const std::uint16_t next = scale_near(old + weight * ((square < most ? square : most) - old));
+  const std::uint16_t least = stored == 0 && value == 0 ? 0 : kLeastSquare;
+  return next < least ? least : next;
 }
 
 // ---- rotation (hadamard.h)

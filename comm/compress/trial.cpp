@@ -84,9 +84,9 @@ LinkProbe TrialExchange::probe(double share, Stream& compute) {
     compute.synchronize();
     return stopwatch->seconds();
   };
-  timed_s(1);  // aligns the ranks
   const auto count = static_cast<std::int64_t>(std::ceil(share * static_cast<double>(gradients_.span.count)));
   const std::int64_t half = (count + 1) / 2;
+  timed_s(count);  // aligns the ranks, and uses up the burst of a token bucket
   return {timed_s(1), timed_s(count), std::min(timed_s(half), timed_s(half)), share, share >= 1};
 }
 

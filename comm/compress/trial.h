@@ -20,7 +20,7 @@ class TrialExchange {
                 const ExchangeOptions& options);
   /// Collective, blocks. Returns this rank's times of `pass` on `compute` and the exchange together.
   [[nodiscard]] StepTime step(const Pass& pass, Stream& compute);
-  /// Collective, blocks. Returns this rank's times of a probe, without its levels.
+  /// Collective, blocks. Returns this rank's times of a probe.
   [[nodiscard]] LinkProbe probe(double share, Stream& compute);
 
  private:

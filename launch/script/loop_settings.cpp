@@ -152,6 +152,11 @@ nlohmann::json compression_plan(const Config& config) {
         names.contains(name) ? comm::is_normalised(settings(name)) : settings(name).boolean("normalise");
     if (settings(name).text("rounding") != "nearest") on_device.erase(name);
   }
+  // Plain int8 would be coarser than int4 for small gradients.
+  const auto is_given = [&](const char* key) { return settings("int8").given(key); };
+  if (!levels.empty() &&
+      std::ranges::none_of(std::array{"normalise", "feedback", "rounding", "rotate"}, is_given))
+    on_device["int8"]["normalise"] = true;
   on_device["int2"] = {{"normalise", true}};
   on_device["own"] = {{"class", names.contains("own") ? comm::own_class(settings("own")) : ""},
                       {"feedback", settings("own").boolean("feedback")}};

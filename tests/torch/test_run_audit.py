@@ -48,7 +48,8 @@ sys.exit(int(sys.argv[3]) if sys.argv[3:] else 0)
 CLIMBS = """
 from lockstep._base.auto_compression import Choice
 def coarsest(self, rows, costs):
-    return ["none", "int8", "int4", "int2"][1 if self.steps < 4 else len(costs()) - 1], 0, 1, True
+    shares = [each["share"] for each in costs()]
+    return ["none", "int8", "int4", "int2"][1 if self.steps < 4 else shares.index(min(shares))], 0, 1, False
 Choice._decide = coarsest
 """
 ROUTES = ["ddp", "loop", pytest.param("fsdp", marks=needs_fsdp)]
@@ -148,10 +149,13 @@ def test_auto_keeps_small_gradients_beside_large_ones(scripts, route):
     scripts.write(CLIMBS, UNITS)
     exact = loss_of(scripts, [], route, 150)
     assert loss_of(scripts, ["compress.name=auto"], route, 150) < 1.1 * exact
-    assert "takes a finer level, none, for '0.weight'" in scripts.log and not scripts.warnings()
     audit = scripts.read("summary.json")["audit"]
-    assert audit["flagged"]["0.weight"] == "none" and audit["error_shares"]["0.weight"] > 0.8
-    assert 0 < audit["error_shares"]["2.weight"] < 0.35
+    assert not scripts.warnings() and 0 < audit["error_shares"]["2.weight"] < 0.2
+    if route == "fsdp":  # it has no running RMS
+        assert "keeps all bits for '0.weight'" in scripts.log
+        assert audit["flagged"]["0.weight"] == "none" and audit["error_shares"]["0.weight"] > 0.5
+    else:
+        assert not audit["flagged"] and audit["error_shares"]["0.weight"] < 0.2
 
 
 @pytest.mark.parametrize("route", ROUTES)
@@ -175,7 +179,7 @@ def test_named_compressor_warns_once_with_a_rule_that_cures_it(scripts, route):
 def test_few_weights_with_small_gradients_are_found(scripts):
     few = UNITS.replace("unit[::16] = 1000", "unit[::8] = 0.001").replace("/= unit", "/= 1")
     scripts.write(few)
-    loss_of(scripts, ["compress.name=int8"], "ddp", 12)
+    loss_of(scripts, ["compress.name=int8"], "ddp", 24)
     assert "loses small gradients of '0.weight':" in scripts.warnings()[0]
 
 
@@ -184,15 +188,16 @@ def test_tensor_that_is_flagged_later_gets_a_note_with_all_rules(scripts):
     scripts.write(
         UNITS.replace("    x = torch.randn(32, 64)\n", later + "    x = torch.randn(32, 64)\n")
     )
-    loss_of(scripts, ["compress.name=int8"], "ddp", 170)
+    loss_of(scripts, ["compress.name=int8"], "ddp", 200)
     assert len(scripts.warnings()) == 1
     assert re.search(r'note: int8 loses .*"0.weight=none", "3.weight=none"', scripts.log)
 
 
+@needs_fsdp
 def test_resumed_auto_keeps_the_finer_levels(scripts):
     scripts.write(CLIMBS, UNITS)
-    loss_of(scripts, ["compress.name=auto"], "ddp", 20, 75, status=75)
-    loss_of(scripts, ["compress.name=auto"], "ddp", 20)
+    loss_of(scripts, ["compress.name=auto"], "fsdp", 24, 75, status=75)
+    loss_of(scripts, ["compress.name=auto"], "fsdp", 20)
     assert "auto starts from int" in scripts.log
     assert "0.weight" not in scripts.read("summary.json")["audit"]["error_shares"]
 

@@ -11,7 +11,7 @@ from test_run_sharding import FSDP, SINGLE_RANK_NODES, distance, train
 
 AUTO = "compress.name=auto"
 SLOW = [AUTO, "debug.link=0.5Mbit,50us"]  # an exact step of DDP_SCRIPT waits for 0.8 s
-DECIDED = 32  # steps, of which int4 and int2 each take 8 to fill their mean squares
+DECIDED = 52  # steps: 8 fill the mean squares, and the audit takes 18 to allow int2
 OWN_LOOP = (
     DDP_SCRIPT.replace("DDP(net)", "net")
     + """
@@ -80,7 +80,8 @@ def test_optimizers_that_may_amplify_noise_get_8_bits(scripts, name):
     if name == "Muon" and not hasattr(torch.optim, name):
         pytest.skip("needs PyTorch 2.9")
     other = f"""
-    class Own(torch.optim.SGD): pass
+    class Own(torch.optim.SGD):
+        def step(self): super().step()
     optimizer = torch.optim.SGD([net[0].bias, net[2].bias], lr=0.01)
     second = vars(torch.optim).get("{name}", Own)([net[0].weight, net[2].weight], lr=0.01)
     step = lambda first=step: (first(), second.step(), second.zero_grad())

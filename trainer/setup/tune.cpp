@@ -167,7 +167,7 @@ comm::CompressorChoice choose_compressor(const TuneRun& run, const StepOptions& 
   // Only the last pass before an exchange runs.
   const auto passes_per_exchange = static_cast<double>(step.microbatches * step.sync.period);
   std::optional<comm::TrialExchange> trial;
-  std::vector<comm::LevelCost> levels;
+  std::vector<comm::LevelCost> levels(1);
   comm::AutoChoice choice;
   comm::AutoDecision decision;
   for (int steps = 0; !decision.is_steady && steps < kMostTrialSteps; ++steps) {
@@ -180,13 +180,13 @@ comm::CompressorChoice choose_compressor(const TuneRun& run, const StepOptions& 
     take_least(run, least);
     choice.add(comm::StepTime{least[0] + least[1], least[1], least[2], own.last_share});
     const std::size_t level = decision.level;
-    decision = choice.decide();
+    decision = choice.decide(levels);
     if (decision.probe_share > 0) {
-      if (levels.empty()) levels = level_costs(run, step.exchange.compression, has_own_optimizer);
+      if (levels.size() == 1) levels = level_costs(run, step.exchange.compression, has_own_optimizer);
       const comm::LinkProbe probe = trial->probe(decision.probe_share, run.compute);
       std::array times{probe.latency_s, probe.bulk_s, probe.half_s};
       take_least(run, times);
-      choice.add({times[0], times[1], times[2], probe.share, probe.is_largest, run.world.size(), levels});
+      choice.add({times[0], times[1], times[2], probe.share, probe.is_largest, run.world.size()});
     }
     if (decision.level != level) trial.reset();
   }

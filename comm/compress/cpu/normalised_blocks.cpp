@@ -31,25 +31,45 @@ struct ColumnSums {
   }
 };
 
-/// y = factor * x / units, or factor * x if they do not fit.
+/// y = factor * x / units.
 template <int kLanes>
 LOCKSTEP_INLINE BlockSums normalise_block(const float* x, float factor, const NormalisedBlocks& block,
                                           float* y) {
+  using Vector = typename Wide<kLanes>::Value;
   for (int i = 0; i < kRotated; ++i) y[i] = unit_of(block.squares[i]);
-  ColumnSums<kLanes> values, units, quotients;
+  const Vector zero{}, one = zero + 1;
+  ColumnSums<kLanes> values, units, quotients, surprises;
 #pragma GCC unroll 64
   for (int i = 0; i < kRotated; i += kLanes) {
-    const auto value = at<kLanes>(x + i).value * factor, unit = at<kLanes>(y + i).value,
-               quotient = value / unit;
+    const Vector value = at<kLanes>(x + i).value * factor, unit = at<kLanes>(y + i).value,
+                 quotient = value / (unit > 0 ? unit : one);
     at<kLanes>(y + i).value = quotient;
     values.add(i, value, value);
     units.add(i, unit, unit);
     quotients.add(i, quotient, quotient);
+    surprises.add(i, one, unit > 0 ? (value == 0 ? one : zero) : (value == 0 ? zero : one * kManyZeros));
   }
-  const BlockSums sums{values.total(), units.total(), quotients.total()};
-  if (!sums.fit(block.bits))
-    for (int i = 0; i < kRotated; ++i) y[i] = x[i] * factor;
-  return sums;
+  return {values.total(), units.total(), quotients.total(), surprises.total()};
+}
+
+/// Stores the levels of a block that is neither divided nor rotated, and returns its scale.
+template <int kBits>
+LOCKSTEP_INLINE std::uint16_t store_plain(const float* x, float extent, std::uint16_t* words) {
+  const std::uint16_t scale = plain_scale(extent, kBits);
+  const float inverse = inverse_of(scale_value(scale));
+  alignas(64) std::uint16_t levels[kRotated];
+  for (std::uint32_t i = 0; i < kRotated; ++i)
+    levels[i] = static_cast<std::uint16_t>(plain_level(x[i] * inverse, i, kBits));
+  const std::uint16_t* row = levels;
+  for (int word = 0; word < kBits; ++word, words += kRowValues) {
+    std::uint16_t packed[kRowValues] = {};
+    for (int shift = 0; shift < 16; shift += kBits, row += kRowValues) {
+#pragma GCC unroll 1
+      for (int i = 0; i < kRowValues; ++i) packed[i] |= static_cast<std::uint16_t>(row[i] << shift);
+    }
+    std::copy_n(packed, kRowValues, words);
+  }
+  return scale | kPlainBlock;
 }
 
 /// Stores the levels of inverse * y, and returns <y, codes>. It computes level_of() and odd_code().
@@ -80,31 +100,36 @@ LOCKSTEP_INLINE float store_levels(const float* y, float inverse, std::uint16_t*
 template <int kLanes, int kBits>
 LOCKSTEP_INLINE void encode_tile(const float* x, int blocks, const NormalisedBlocks& tile) {
   alignas(64) float y[kMostRotated][kRotated], extents[kMostRotated];
-  BlockSums sums[kMostRotated];
+  BlockSums sums[kMostRotated] = {};  // these do not fit
   for (std::int64_t b = 0; b < blocks; ++b) extents[b] = largest_in_block(x + b * kRotated);
-  for (std::int64_t b = 0; b < blocks; ++b)
+  for (std::int64_t b = 0; b < blocks && kBits != kFillBits; ++b)
     sums[b] = normalise_block<kLanes>(x + b * kRotated, shrinking(extents[b]), tile.from(b * kRotated), y[b]);
   for (std::int64_t b = 0; b < blocks; ++b) {
     prefetch(x + b * kRotated + kAhead, kRotated);
-    rotate(y[b], y[b]);
+    if (sums[b].fit()) rotate(y[b], y[b]);
   }
   for (std::int64_t b = 0; b < blocks; ++b) {
     prefetch(tile.squares + b * kRotated + kAhead, kRotated);
-    const float product =
-        store_levels<kLanes, kBits>(y[b], sums[b].levels_per_unit(kBits), tile.from(b * kRotated).words);
-    tile.scales[b] = sums[b].scale(extents[b], product, kBits);
+    std::uint16_t* const words = tile.from(b * kRotated).words;
+    if (!sums[b].fit()) {
+      tile.scales[b] = store_plain<kBits>(x + b * kRotated, extents[b], words);
+    } else if constexpr (kBits != kFillBits) {
+      const float product = store_levels<kLanes, kBits>(y[b], sums[b].levels_per_unit(kBits), words);
+      tile.scales[b] = sums[b].scale(extents[b], product);
+    }
   }
 }
 
-template <int kBits, class Code>
-LOCKSTEP_INLINE void load_codes(const std::uint16_t* words, int blocks, Code* codes) {
+/// codes = code_of(level) for each level of the blocks.
+template <int kBits, class Code, class CodeOf>
+LOCKSTEP_INLINE void load_codes(const std::uint16_t* words, int blocks, Code* codes, const CodeOf& code_of) {
   for (int word = 0; word < blocks * kBits; ++word, words += kRowValues) {
 #pragma GCC unroll 8
     for (int shift = 0; shift < 16; shift += kBits, codes += kRowValues) {
       LOCKSTEP_IVDEP
 #pragma GCC unroll 1
       for (int i = 0; i < kRowValues; ++i)
-        codes[i] = static_cast<Code>(odd_code(words[i] >> shift & ((1 << kBits) - 1), kBits));
+        codes[i] = static_cast<Code>(code_of(words[i] >> shift & ((1 << kBits) - 1)));
     }
   }
 }
@@ -112,25 +137,38 @@ LOCKSTEP_INLINE void load_codes(const std::uint16_t* words, int blocks, Code* co
 /// Up to four bits, the rotation's sums fit 16-bit integers.
 template <int kBits>
 LOCKSTEP_INLINE void decode_tile(const NormalisedBlocks& tile, int blocks, float* out, const float* later) {
-  alignas(64) std::conditional_t<kBits == 8, float, std::int16_t> codes[kTile];
-  load_codes<kBits>(tile.words, blocks, codes);
-  if constexpr (kBits != 8) rotate_back(codes, blocks);
+  alignas(64) std::conditional_t<kBits >= 8, float, std::int16_t> codes[kTile];
+  load_codes<kBits>(tile.words, blocks, codes,
+                    [](int level) LOCKSTEP_INLINED { return odd_code(level, kBits); });
+  if constexpr (kBits < 8) rotate_back(codes, blocks);
   for (int first = 0; first < blocks * kRotated; first += kRotated) {
-    if constexpr (kBits == 8) {
-      rotate_back(codes + first, codes + first);
-      for (int i = first; i < first + kRotated; ++i) codes[i] += 0.0f;  // integers have no -0
-    }
     prefetch(later + first, kRotated);
     prefetch(tile.squares + first + kAhead, kRotated);
     const std::uint16_t sent = tile.scales[first / kRotated];
-    const float scale = scale_value(sent & ~kPlainBlock) * (kBits == 8 ? 1 : 0x1p-4f);
+    float scale = scale_value(sent & ~kPlainBlock);
     if ((sent & kPlainBlock) != 0) {
-      for (int i = first; i < first + kRotated; ++i) out[i] = static_cast<float>(codes[i]) * scale;
-    } else {
-      for (int i = first; i < first + kRotated; ++i)
-        out[i] = static_cast<float>(codes[i]) * scale * unit_of(tile.squares[i]);
+      load_codes<kBits>(tile.from(first).words, 1, out + first,
+                        [=](int level) LOCKSTEP_INLINED { return plain_code(level, kBits) * scale; });
+      continue;
     }
+    if constexpr (kBits >= 8) {
+      rotate_back(codes + first, codes + first);
+      for (int i = first; i < first + kRotated; ++i) codes[i] += 0.0f;  // integers have no -0
+    } else {
+      scale *= 0x1p-4f;
+    }
+    for (int i = first; i < first + kRotated; ++i)
+      out[i] = static_cast<float>(codes[i]) * scale * unit_of(tile.squares[i]);
   }
+}
+
+/// Calls visit() with the bits as a constant.
+template <class Visit>
+LOCKSTEP_INLINE void with_bits(int bits, const Visit& visit) {
+  if (bits == 2) visit(std::integral_constant<int, 2>());
+  if (bits == 4) visit(std::integral_constant<int, 4>());
+  if (bits == 8) visit(std::integral_constant<int, 8>());
+  if (bits == kFillBits) visit(std::integral_constant<int, kFillBits>());
 }
 
 /// Calls visit(lanes, tile, blocks, first) for the tiles of `values`, with zeros up to a whole block.
@@ -155,9 +193,9 @@ LOCKSTEP_HOT_LOOP void decode_tiles(NormalisedBlocks blocks, float* out, std::in
                whole = (length + kRotated - 1) / kRotated;
     const bool is_direct = into == Codec::Into::replace && length % kRotated == 0;
     float* const to = is_direct ? out + first : values;
-    if (blocks.bits == 2) decode_tile<2>(blocks.from(first), whole, to, out + first + kAhead);
-    if (blocks.bits == 4) decode_tile<4>(blocks.from(first), whole, to, out + first + kAhead);
-    if (blocks.bits == 8) decode_tile<8>(blocks.from(first), whole, to, out + first + kAhead);
+    with_bits(blocks.bits, [&](auto bits) LOCKSTEP_INLINED {
+      decode_tile<bits()>(blocks.from(first), whole, to, out + first + kAhead);
+    });
     if (into == Codec::Into::add)
       for (int i = 0; i < length; ++i) out[first + i] += values[i];
     else if (!is_direct)
@@ -169,12 +207,12 @@ LOCKSTEP_HOT_LOOP void decode_tiles(NormalisedBlocks blocks, float* out, std::in
 
 bool encode_normalised(const float* values, std::int64_t count, NormalisedBlocks all) {
   const auto visit = [=](auto lanes, const float* x, int blocks, std::int64_t first) LOCKSTEP_INLINED {
-    if (all.bits == 2) encode_tile<lanes(), 2>(x, blocks, all.from(first));
-    if (all.bits == 4) encode_tile<lanes(), 4>(x, blocks, all.from(first));
-    if (all.bits == 8) encode_tile<lanes(), 8>(x, blocks, all.from(first));
+    with_bits(all.bits, [&](auto bits) LOCKSTEP_INLINED {
+      encode_tile<decltype(lanes)::value, bits()>(x, blocks, all.from(first));
+    });
   };
   for_padded_tiles(values, count, visit);
-  return std::count(all.scales, all.from(count + kRotated - 1).scales, kInfiniteScale) == 0;
+  return std::count(all.scales, all.from(count + kRotated - 1).scales, kInfiniteScale | kPlainBlock) == 0;
 }
 
 void decode_normalised(NormalisedBlocks all, float* out, std::int64_t count, Codec::Into into) {

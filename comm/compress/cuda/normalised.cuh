@@ -11,60 +11,68 @@ using Squares = std::uint16_t[kRows];  // their running mean squares
 
 __device__ __forceinline__ int own_column() { return static_cast<int>(threadIdx.x) % kColumns; }
 
+/// Null `block`: all units are 1.
 __device__ __forceinline__ void load_squares(const std::uint16_t* block, Squares& squares) {
 #pragma unroll
-  for (int row = 0; row < kRows; ++row) squares[row] = block[row * kColumns + own_column()];
+  for (int row = 0; row < kRows; ++row)
+    squares[row] = block == nullptr ? std::uint16_t{kUnitScale} : block[row * kColumns + own_column()];
 }
 
-/// Encodes x, which it overwrites, and returns the scale. Null `words`: it stores nothing.
-__device__ __forceinline__ std::uint16_t encode_column(Column& x, const Squares& squares, int bits,
-                                                       std::uint16_t* words) {
+/// Encodes x, and returns the scale. Null `words`: it stores nothing. Each zero that has a unit counts as
+/// `zero` surprises.
+__device__ __forceinline__ std::uint16_t encode_column(const Column& x, const Squares& squares, int bits,
+                                                       std::uint16_t* words, float zero = 1) {
   const float extent = largest(x), factor = shrinking(extent);
-  Column quotients;
+  Column y;
   BlockSums sums{};
 #pragma unroll
   for (int row = 0; row < kRows; ++row) {
-    const float unit = unit_of(squares[row]);
-    x[row] *= factor;
-    quotients[row] = x[row] / unit;
-    sums = {sums.values + x[row] * x[row], sums.units + unit * unit,
-            sums.quotients + quotients[row] * quotients[row]};
+    const float unit = unit_of(squares[row]), value = x[row] * factor;
+    const float surprise = unit > 0 ? (value == 0 ? zero : 0) : (value == 0 ? 0 : float{kManyZeros});
+    y[row] = value / (unit > 0 ? unit : 1);
+    sums = {sums.values + value * value, sums.units + unit * unit, sums.quotients + y[row] * y[row],
+            sums.surprises + surprise};
   }
-  sums = {added_columns(sums.values), added_columns(sums.units), added_columns(sums.quotients)};
-#pragma unroll
-  for (int row = 0; row < kRows; ++row) x[row] = sums.fit(bits) ? quotients[row] : x[row];
-  rotate(x, own_column());
-  const float inverse = sums.levels_per_unit(bits);
+  sums = {added_columns(sums.values), added_columns(sums.units), added_columns(sums.quotients),
+          added_columns(sums.surprises)};
+  rotate(y, own_column());  // also if it does not fit, because the other block of the warp may
+  const bool fits = bits != kFillBits && sums.fit();
+  const std::uint16_t plain = plain_scale(extent, bits);
+  const float inverse = fits ? sums.levels_per_unit(bits) : inverse_of(scale_value(plain));
   float product = 0;
   int word = 0;
 #pragma unroll
   for (int row = 0; row < kRows; ++row) {
-    const std::int32_t level = level_of(x[row] * inverse, bits);
-    product += x[row] * static_cast<float>(odd_code(level, bits));
+    const auto index = static_cast<std::uint32_t>(row * kColumns + own_column());
+    const std::int32_t level =
+        fits ? level_of(y[row] * inverse, bits) : plain_level(x[row] * inverse, index, bits);
+    product += y[row] * static_cast<float>(odd_code(level, bits));
     word |= level << (row * bits & 15);
     if (((row + 1) * bits & 15) != 0) continue;
     if (words != nullptr) words[(row * bits & ~15) + own_column()] = static_cast<std::uint16_t>(word);
     word = 0;
   }
-  return sums.scale(extent, added_columns(product), bits);
+  product = added_columns(product);
+  return fits ? sums.scale(extent, product) : static_cast<std::uint16_t>(plain | kPlainBlock);
 }
 
 /// x = or += the decoded block.
 __device__ __forceinline__ void decode_column(const std::uint16_t* words, std::uint16_t scale, int bits,
                                               const Squares& squares, bool adds, Column& x) {
-  Column codes;
+  const bool is_plain = (scale & kPlainBlock) != 0;
+  Column codes, plain;
   int word = 0;
 #pragma unroll
   for (int row = 0; row < kRows; ++row) {
     word = (row * bits & 15) == 0 ? words[row * bits + own_column()] : word >> bits;
     codes[row] = static_cast<float>(odd_code(word & ((1 << bits) - 1), bits));
+    plain[row] = plain_code(word & ((1 << bits) - 1), bits);
   }
   rotate_back(codes, own_column());
 #pragma unroll
   for (int row = 0; row < kRows; ++row) {
-    const float unit = (scale & kPlainBlock) != 0 ? 1 : unit_of(squares[row]);
-    const float value =
-        (codes[row] + 0.0f) * scale_value(scale & ~kPlainBlock) * unit;  // integers have no -0
+    const float code = is_plain ? plain[row] : codes[row] + 0.0f;  // integers have no -0
+    const float value = code * scale_value(scale & ~kPlainBlock) * (is_plain ? 1 : unit_of(squares[row]));
     x[row] = adds ? x[row] + value : value;
   }
 }

@@ -26,7 +26,8 @@ struct Piece {
 /// The argument of all kernels. Each field has 8 bytes, so that Python packs it without padding.
 struct Job {
   std::int64_t blocks, levels, rotates;
-  std::uint16_t* squares;  ///< null except in the normalised format, like the next three
+  std::uint16_t*
+      squares;  ///< null without a running RMS; it and the next three are for the normalised format
   std::int64_t bits, received_bits, age;
   std::int8_t* payload;  ///< the result of encode, which is that of the values / `divisor`
   std::int64_t divisor;
@@ -158,9 +159,13 @@ extern "C" __global__ void lockstep_decode(const __grid_constant__ Job job) {
   store_values(job, x);
 }
 
+__device__ __forceinline__ std::uint16_t* own_squares(const Job& job) {
+  return job.squares == nullptr ? nullptr : job.squares + own_block() * kBlock;
+}
+
 /// x = the sum of the received payloads of the normalised format, or else the pieces.
 __device__ __forceinline__ void load_normalised(const Job& job, Squares& squares, Column& x) {
-  load_squares(job.squares + own_block() * kBlock, squares);
+  load_squares(own_squares(job), squares);
   if (job.copies == 0) load_values(job, x);
   const auto bits = static_cast<int>(job.received_bits);
   for (std::int64_t copy = 0; copy < job.copies; ++copy) {
@@ -178,7 +183,8 @@ extern "C" __global__ void lockstep_encode_normalised(const __grid_constant__ Jo
 #pragma unroll
   for (float& each : x) each *= 1.0f / static_cast<float>(job.divisor);
   auto* const row = reinterpret_cast<std::uint16_t*>(job.payload) + own_block() * (kColumns * job.bits + 1);
-  const std::uint16_t scale = encode_column(x, squares, static_cast<int>(job.bits), row);
+  const float zero = job.squares == nullptr ? float{kManyZeros} : 1;  // no unit would keep it at zero
+  const std::uint16_t scale = encode_column(x, squares, static_cast<int>(job.bits), row, zero);
   if (own_column() == 0) row[kColumns * job.bits] = scale;
 }
 
@@ -188,7 +194,7 @@ extern "C" __global__ void lockstep_decode_normalised(const __grid_constant__ Jo
   Column x{};
   Squares squares;
   load_normalised(job, squares, x);
-  update_column(x, squares, static_cast<std::int32_t>(job.age), job.squares + own_block() * kBlock);
+  update_column(x, squares, static_cast<std::int32_t>(job.age), own_squares(job));
   store_values(job, x);
 }
 

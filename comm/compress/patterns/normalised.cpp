@@ -21,8 +21,10 @@ CodedPlan normalised_plan(const CompressorContext& context, int bits) {
   const Range all{0, context.group.count}, wire{0, shape.payload(all.count)};
   if (context.ranks == 1)
     return {{{CodedStep::Kind::encode_own, all, {wire}}, {CodedStep::Kind::finish, all, {wire}}}, wire.count};
+  // Two ranks swap their whole payloads. That takes as many bytes, but one round and one rounding.
+  const char* const usual = context.ranks == 2 ? "recursive_doubling" : "hierarchical";
   if (context.algorithm == nullptr)
-    return coded_plan(*schedule_called("hierarchical"), context.rank, context.ranks, all.count, layout);
+    return coded_plan(*schedule_called(usual), context.rank, context.ranks, all.count, layout);
   return coded_plan(*context.algorithm, context.rank, context.topology, all.count, layout);
 }
 
@@ -31,7 +33,7 @@ class Normalised final : public Compressor {
   Normalised(const CompressorContext& context, int bits, CompressorFactory earlier)
       : Compressor(context, false),
         earlier_(std::move(earlier)),
-        filling_(normalised_plan(context, 8)),
+        filling_(normalised_plan(context, kFillBits)),
         steady_(normalised_plan(context, bits)),
         wire_(bytes(filling_.wire_bytes)),
         squares_(context.accepted, Dtype::f32, round_up(group().count, kNormalisedBlock) / 2) {}
@@ -162,11 +164,19 @@ class Normalised final : public Compressor {
     std::vector<float> values(stored.size());
     std::ranges::transform(stored, values.begin(), [](std::uint16_t bits) { return scale_value(bits); });
     save_pieces(writer.scope("squares"), flat(std::span(values)));
-    writer.scope("filled_from").integer(first_name(), first_step_.value_or(exact_steps()));
+    for (const Piece& piece : group().pieces)
+      writer.scope("filled_from").integer(piece.slot->name, first_step_.value_or(exact_steps()));
+  }
+
+  /// The mean squares are the same on all ranks, and suit any bits.
+  void carry_more(const StateReader& reader, float /*share*/) override {
+    if (restarts_) load_more(reader);
   }
 
   void load_more(const StateReader& reader) override {
-    restarts_ = !reader.scope("filled_from").has(first_name());
+    const auto is_stored = [&](const Piece& piece) { return reader.scope("squares").has(piece.slot->name); };
+    restarts_ =
+        !reader.scope("filled_from").has(first_name()) || !std::ranges::all_of(group().pieces, is_stored);
     if (restarts_) return;
     first_step_ = reader.scope("filled_from").integer(first_name());
     RevertibleState loaded(context().accepted, Dtype::f32, 2 * squares_.current().count);

@@ -7,9 +7,12 @@
 //   3. After the exchange, update the mean squares from the decoded sums, which all ranks have.
 //
 // A square is relative to the largest of its block in that step. So a change of the loss scale changes
-// nothing, and a spike counts like any other step. If the units would enlarge the error of a block, as after
-// a rare row of an embedding, the sender leaves them out. The state thus affects the precision of a step,
-// but never its expected value. codes.h has the formulas, and payload.h the layout.
+// nothing, and a spike counts like any other step. The first exchanges send bfloat16, so the mean squares
+// start right, and are zero for weights without a gradient. Such a weight decodes to zero.
+//
+// A block is *plain* if its units do not fit it: they would enlarge its error, or disagree with its zeros. It
+// is then rounded stochastically, to levels that include zero. The state thus affects the precision of a
+// step, but never its expected value. codes.h has the formulas, and payload.h the layout.
 #pragma once
 
 #include <functional>

@@ -5,22 +5,26 @@ from __future__ import annotations
 
 import json
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Iterator, Sequence
 from ctypes import byref, c_void_p
-from typing import Any, cast
+from typing import Any
+
+import torch
+from torch import Tensor
 
 from .audit.sampling import AllReduce
-from .group import Group
-from .library import ask_private
-from .step_clock import StepClock
+from .group import HOST, Buffer, Group
+from .abi import DTYPE_CODES
+from .library import ask_private, call_private
+from .step_clock import PROBE_TIMES, STEP_TIMES, Step, StepClock
 
+LEVELS = "none", "int8", "int4", "int2"  # kAutoLevels
 # The host waits for the GPU's times only in the first steps, which precede any CUDA graph.
 FIRST_STEPS = 6
-
-
-def _least(probes: list[dict[str, Any]]) -> dict[str, Any]:
-    """Returns the least times of the ranks' probes. That leaves out stragglers."""
-    return {key: min(each[key] for each in probes) for key in probes[0]}
+MOST_STEPS = 16  # whose times travel together; a decision is due after eight
+EXACT: list[dict[str, Any]] = [{"share": 1, "cpu_values": 0, "overlaps": True}]
+ON_HOST: dict[str, Any] = {"dtype": torch.float32, "device": "cpu"}
+Costs = Callable[[], "list[dict[str, Any]]"]
 
 
 class Choice:
@@ -32,55 +36,96 @@ class Choice:
     def __init__(
         self, setting: str, group: Group, probe: AllReduce, announce: Callable[[str], None]
     ) -> None:
-        """`group` has all ranks of the model. On its first rank, `announce` gets a sentence on
-        each change, once the new wait is known."""
+        """Under `auto`, this is collective, and `group` is a connection of its own to all ranks of
+        the model. On its first rank, `announce` gets a sentence on each change, once the new wait
+        is known."""
         self.group, self.probe, self.announce = group, probe, announce
         self.clock = StepClock(is_on=setting == "auto")
         self.name = "none" if self.clock.is_on else setting
+        self.parts = 0  # see AutoDecision
         self.is_settled = not self.clock.is_on  # the first selection has been measured
         self.is_off = False  # on this rank; the others learn it at the next decision
-        self.untimed = 0  # the next steps that are not typical of the level
         self.steps, self.due = 0, 1
-        self.has_changed = False
+        self.has_changed = self.has_probed = False
         self.note = ""  # not announced yet
+        self.reply: dict[str, Any] = {"parts": 0}  # the latest, on the first rank
+        self.decision: Iterator[None] = iter(())  # that which is in flight
+        self.started = c_void_p()  # its all-reduce
         self.handle = c_void_p()
         weakref.finalize(self, ask_private, "choose_compressor", byref(self.handle), None)
+        if self.clock.is_on:
+            group.prepare_for_thread()
+            group.before_close.append(self._finish_sum)
 
-    def end_step(self, costs: Callable[[], list[dict[str, Any]]]) -> bool:
+    def end_step(self, costs: Costs, is_typical: bool) -> bool:
         """Collective. Returns whether `name` has changed. `costs` returns the allowed levels."""
-        clock, before = self.clock, self.name
-        if not clock.is_on:
-            return False
-        clock.end_step("" if self.untimed else self.name)
-        self.untimed, self.steps = max(self.untimed - 1, 0), self.steps + 1
-        if self.steps < self.due:
-            return False
-        own = clock.read(waits=self.steps <= FIRST_STEPS), self.is_off
-        times, off = zip(*self.group.allgather_object(own))
-        if any(off):
-            self.name = "none"
-            self.stop()
-            return self.name != before
-        rows = list(map(list, zip(*times)))
-        del clock.ended[: len(rows)]
-        decision = self._decide(rows, costs) if self.group.place.rank == 0 else None
-        self.name, share, steps, is_steady = cast(Any, self.group.broadcast_object(decision))
-        self.due, self.is_settled = self.steps + steps, self.is_settled or is_steady
-        if share:
-            clock.probe(share, self.probe)
+        before = self.name
+        if self.clock.is_on:
+            self.clock.end_step(self.name if is_typical else "")
+            self.steps += 1
+            if self.steps == self.due:
+                self.decision = self._decision(costs)
+            next(self.decision, None)
         return self.name != before
 
-    def _decide(self, rows: list[list[dict[str, Any]]], costs: Callable[[], object]) -> Any:
-        """Returns the decision on further steps, each of which has the times of all ranks."""
-        typical = (row for row in rows if all(each["level"] == self.name for each in row))
-        timed = filter(None, ([each for each in row if "wait_s" in each] for row in typical))
-        probes = filter(None, ([each["probe"] for each in row if each["probe"]] for row in rows))
-        request = {
-            "level": self.name,
-            "steps": [min(row, key=lambda each: each["wait_s"]) for row in timed],
-            "probes": [{**_least(each), "ranks": len(each), "levels": costs()} for each in probes],
-        }
-        reply = ask_private("choose_compressor", byref(self.handle), json.dumps(request).encode())
+    def _sum(self, values: Tensor) -> Generator[None, None, Tensor]:
+        """Collective. Returns the sums over the ranks. After the first selection, it lets a step
+        pass meanwhile, so that the link's latency costs nothing."""
+        buffer = Buffer(values.data_ptr(), values.numel(), DTYPE_CODES[values.dtype], HOST)
+        call_private("start_allreduce", self.group.comm, byref(buffer), byref(self.started))
+        if self.is_settled:
+            yield
+        self._finish_sum()
+        return values
+
+    def _finish_sum(self) -> None:
+        started, self.started = self.started, c_void_p()
+        if started:
+            call_private("finish", self.group.comm, started)
+
+    def _decision(self, costs: Costs) -> Iterator[None]:
+        """Collective. Gathers the times of all ranks, and applies the first rank's decision."""
+        clock, (rank, ranks) = self.clock, self.group.place[:2]
+        own = clock.read(waits=self.steps <= FIRST_STEPS)[:MOST_STEPS]
+        zeros = torch.zeros(ranks, 1 + MOST_STEPS, len(STEP_TIMES + PROBE_TIMES), **ON_HOST)
+        zeros[rank, 0, 0], zeros[rank, 0, 1] = len(own), self.is_off
+        zeros[rank, 1 : 1 + len(own)] = zeros.new_tensor(own).view(-1, zeros.shape[2])
+        times = yield from self._sum(zeros)
+        if times[:, 0, 1].any():
+            self.name = "none"
+            self.stop()
+            return
+        count = int(times[:, 0, 0].min())
+        ended, clock.ended = clock.ended[:count], clock.ended[count:]
+        decision = torch.zeros(5, **ON_HOST)
+        if rank == 0:
+            name, *others = self._decide(list(zip(ended, times[:, 1:].unbind(1))), costs)
+            decision = decision.new_tensor([LEVELS.index(name), *others, self.reply["parts"]])
+        level, share, steps, is_steady, parts = (yield from self._sum(decision)).tolist()
+        if LEVELS[int(level)] != self.name or not self.parts:  # each change builds a new exchange
+            self.name, self.parts = LEVELS[int(level)], int(parts)
+        self.due, self.is_settled = self.steps + int(steps), self.is_settled or bool(is_steady)
+        if share:
+            self.has_probed = True
+            clock.probe(share, self.probe)
+
+    def _decide(self, rows: Sequence[tuple[Step, Tensor]], costs: Costs) -> Any:
+        """Returns the decision on further steps, each of which has a row of times per rank. The
+        least times leave out stragglers."""
+        steps, probes = [], []
+        for step, times in rows:
+            waits_least = times[times[:, 0].argmin()]
+            if step.level == self.name and waits_least[0].isfinite():
+                steps.append(dict(zip(STEP_TIMES, waits_least.tolist())))
+            if step.probe:
+                least = zip(PROBE_TIMES, times[:, len(STEP_TIMES) :].amin(0).tolist())
+                probes.append({**dict(least), **step.probe, "ranks": len(times)})
+        # The costs of the other levels take time to measure.
+        levels = costs() if self.has_probed or self.name != "none" else EXACT
+        request = {"level": self.name, "steps": steps, "probes": probes, "levels": levels}
+        self.reply = reply = ask_private(
+            "choose_compressor", byref(self.handle), json.dumps(request).encode()
+        )
         if reply["level"] != self.name:
             if self.has_changed:  # the first steps are no selection
                 self.flush()

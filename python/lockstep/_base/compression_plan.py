@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import fnmatch
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
@@ -16,10 +16,11 @@ FAR_OFF = ("topk", "shared_topk", "random_k", "ef_sign", "sign_vote", "own")
 # The largest squared error of a working exchange, relative to the mean square of a tensor. That of
 # int4 is about 0.04, and error feedback triples it.
 ERROR_BOUNDS = {"none": 0.02, "bf16": 0.02, "fp16": 0.02, "int8": 0.02, "int4": 0.1}
-# The most that the normalised format can add if no running RMS fits. int2 usually has 0.25.
-NORMALISED_BOUNDS = {"int8": 0.2, "int4": 0.4, "int2": 0.8}
+# The most that the normalised format can add, with units that barely fit or with plain blocks.
+NORMALISED_BOUNDS = {"int8": 0.2, "int4": 0.4}
 LEVEL_BYTES = {"int8": 258 / 256, "int4": 130 / 256, "int2": 66 / 256}  # per value
-FILL_STEPS = 8  # in which the normalised format sends 8 bits, as in comm/compress/codes.h
+FIRST_BUCKET_MIB, BUCKET_MIB = 1, 25  # the defaults of exchange.*
+FILL_STEPS = 8  # in which the normalised format sends bfloat16, as in comm/compress/codes.h
 
 
 class CompressionPlan(NamedTuple):
@@ -33,6 +34,9 @@ class CompressionPlan(NamedTuple):
     unread: Sequence[str] = ()  # the given settings that this plan does not reflect
     pattern_notes: Sequence[str] = ()  # about compressors that do not follow allreduce.name
     rounds_per_hop: bool = False  # allreduce.name has selected an algorithm such as the ring
+    has_rms: bool = True  # the normalised format keeps a running RMS
+    finer: Mapping[str, str] = {}  # the tensors that `auto` holds at a finer level than `name`
+    parts: int = 0  # the most in which `auto` wants the gradients sent, or 0
 
     @property
     def label(self) -> str:
@@ -45,12 +49,12 @@ class CompressionPlan(NamedTuple):
 
     @property
     def exact(self) -> CompressionPlan:
-        return self._replace(name="none", rules=(), levels=())
+        return self._replace(name="none", rules=(), levels=(), finer={})
 
     @property
     def normalised(self) -> set[str]:
         """Returns the compressors in use that take the normalised format."""
-        names = {self.name, *(name for _, name in self.rules)}
+        names = {self.name, *(name for _, name in self.rules), *self.finer.values()}
         return {name for name in names if self.on_device.get(name, {}).get("normalise")}
 
     def share(self, tensors: Mapping[str, Tensor], width: int) -> tuple[float, int]:
@@ -64,18 +68,34 @@ class CompressionPlan(NamedTuple):
         total = sum(count for count, _ in sizes)
         return sent / (width * total) if total else 1, sum(count for count, size in sizes if size)
 
+    def part_values(self, tensors: Iterable[Tensor]) -> int:
+        """Returns the fewest values that are worth a part of their own."""
+        return sum(each.numel() for each in tensors) // self.parts if self.parts else 0
+
+    def bucket_settings(self, tensors: Iterable[Tensor], usual_mib: float) -> dict[str, object]:
+        """Returns the library's settings for buckets of `usual_mib`, or for larger parts."""
+        mib = self.part_values(tensors) * 4 / 2**20
+        first = {"exchange.first_bucket_mib": mib} if mib > FIRST_BUCKET_MIB else {}
+        size = max(mib, usual_mib)
+        return first if size == BUCKET_MIB else {**first, "exchange.bucket_mib": size}
+
     @property
     def fill_steps(self) -> int:
-        return FILL_STEPS if self.normalised else 0
+        return FILL_STEPS if self.normalised and self.has_rms else 0
 
-    def not_normalised(self) -> CompressionPlan:
-        """Returns the plan for a rule's deltas or FSDP2's reduce-scatter, where int2 is int4."""
+    def without_rms(self) -> CompressionPlan:
+        """Returns the plan for FSDP2's reduce-scatter, where int2 is int4."""
         return self._replace(
             name=self.name.replace("int2", "int4"),
             rules=[(pattern, name.replace("int2", "int4")) for pattern, name in self.rules],
             levels=self.levels[:3],
-            on_device={name: {**each, "normalise": False} for name, each in self.on_device.items()},
+            has_rms=False,
         )
+
+    def not_normalised(self) -> CompressionPlan:
+        """Returns the plan for a rule's deltas, which also have error feedback."""
+        plain = {name: {**each, "normalise": False} for name, each in self.on_device.items()}
+        return self.without_rms()._replace(on_device=plain)
 
     def ruled(self, name: str) -> str | None:
         """Returns the compressor of the first rule that matches. The only wildcards are * and ?."""
@@ -87,7 +107,7 @@ class CompressionPlan(NamedTuple):
         size = gradient.numel() * (2 if gradient.is_complex() else 1)
         if gradient.ndim < 2 or size < max(self.min_elements, 1):
             return "none"
-        chosen = self.ruled(name) or self.name
+        chosen = self.ruled(name) or self.finer.get(name, self.name)
         if chosen != "powersgd":
             return chosen
         settings, sides = self.on_device[chosen], len(gradient) + size // len(gradient)
@@ -95,10 +115,11 @@ class CompressionPlan(NamedTuple):
 
     def tolerance(self, compressor: str, keeps_residuals: bool) -> tuple[float, float]:
         """Returns the largest relative squared error of a compressor's results, and for one
-        without such a bound their smallest cosine with the true mean."""
+        without such a bound their smallest cosine with the true mean. An error of 1 is as large as
+        the tensor, a cosine of -0.9 rejects only the opposite direction, and one of -1 nothing."""
         settings = self.on_device.get(compressor, {})
-        if compressor == "int2" and self.rounds_per_hop:
-            return math.inf, -0.9
+        if compressor == "int2":  # a block with zeros has only three levels
+            return math.inf, -0.9 if self.rounds_per_hop else 0.2
         if compressor == "int4" and (self.rounds_per_hop or not settings.get("rotate")):
             return 1, -1
         if settings.get("normalise"):
@@ -113,8 +134,11 @@ class CompressionPlan(NamedTuple):
         settings: dict[str, object] = (
             {} if self.name == given.name else {"compress.name": self.name}
         )
-        if list(self.rules) != list(given.rules):
-            settings["compress.rules"] = [f"{pattern}={name}" for pattern, name in self.rules]
+        finer = [(name.replace("=", "?"), level) for name, level in self.finer.items()]
+        if (rules := [*self.rules, *finer]) != list(given.rules):
+            settings["compress.rules"] = [f"{pattern}={name}" for pattern, name in rules]
         for name in self._replace(on_device=given.on_device).normalised - self.normalised:
             settings[f"compress.{name}.normalise"] = False
+        if self.levels and "int8" in self.normalised:
+            settings["compress.int8.normalise"] = True
         return settings

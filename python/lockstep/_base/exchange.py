@@ -160,17 +160,35 @@ class Exchange:
             self.send(index, bucket.pack([tensors[name] for name in bucket.names]), 1.0)
         self.finish(tensors, self.group.place.size, 1.0)
 
-    def state_dict(self) -> dict[str, Any]:
-        """Collective, between steps. Returns the compressor state of all ranks."""
+    def _own_state(self) -> dict[str, torch.Tensor]:
         mine = {}
 
         def visit(_: object, tensor: Any) -> None:
             mine[tensor.contents.name.decode()] = tensor.contents.view().clone()
 
         self.call("save", abi.OnTensor(with_status(visit)), None)
+        return mine
+
+    def running_squares(self) -> dict[str, torch.Tensor]:
+        """Returns the state of the normalised format, if any, as that of an exchange with one rank.
+        It is the same on all ranks."""
+        state = {key.partition("/")[2]: each for key, each in self._own_state().items()}
+        if not any(key.startswith("squares/") for key in state):
+            return {}
+        state["ranks"] = state["exchange_ranks"] = torch.ones_like(state["ranks"])
+        kept = "squares/", "filled_from/", "exchange_", "ranks"
+        return {f"0/{key}": each for key, each in state.items() if key.startswith(kept)}
+
+    def continue_from(self, squares: Mapping[str, torch.Tensor]) -> None:
+        """Takes over the running_squares() of an earlier Exchange."""
+        if "0/ranks" in squares:
+            self.load_state_dict({"tensors": squares})
+
+    def state_dict(self) -> dict[str, Any]:
+        """Collective, between steps. Returns the compressor state of all ranks."""
         tensors = {
             name: tensor
-            for each in self.group.allgather_object(mine)
+            for each in self.group.allgather_object(self._own_state())
             for name, tensor in each.items()
         }
         deferred = {name: tensor.cpu() for name, tensor in self.deferred.items()}
@@ -193,5 +211,6 @@ class Exchange:
         self.call("load", (abi.Tensor * len(tensors))(*tensors), c_int64(len(tensors)))
         if self.compresses:
             self.deferred = {
-                name: each.to(self.channel.device) for name, each in state["deferred"].items()
+                name: each.to(self.channel.device)
+                for name, each in state.get("deferred", {}).items()
             }

@@ -18,6 +18,7 @@ SAVES_FILE = ".saves.json"
 START_FILE = ".start.json"
 OUTER_STATE_FILE = ".outer-state"  # that of a synchronisation rule at the last stop
 COMPRESSORS_FILE = ".compressors.json"  # those that compress.name=auto has selected
+STOPPED_COMPRESSORS_FILE = ".stopped-compressors.json"  # that file after a graceful stop
 COMPRESSOR_STATE_FILE = ".compressor-state-{}"  # that of a rank's own compressor at the last stop
 REPEATED_FILE = ".repeated"  # a Slurm job gives up if it exists
 

@@ -6,6 +6,7 @@ A *mark* is the host's time, or on a GPU an event of the compute stream, which i
 from __future__ import annotations
 
 import contextlib
+import math
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -17,6 +18,8 @@ from .audit.sampling import AllReduce
 from .stepping import is_capturing
 
 LARGEST_PROBE_BYTES = 32 << 20
+STEP_TIMES = "wait_s", "step_s", "hidden_s", "last_share"  # the fields of a StepTime
+PROBE_TIMES = "latency_s", "bulk_s", "half_s"  # those of a LinkProbe
 
 
 def _seconds(began: Any, ended: Any) -> float:
@@ -33,28 +36,27 @@ class Step:
     waits: list[tuple[Any, Any]] = field(default_factory=list)
     sizes: list[int] = field(default_factory=list)  # the bytes of the buckets, as all-reduces
     level: str = ""  # empty if the step is not typical of any
-    probe: dict[str, Any] = field(default_factory=dict)  # that which precedes it
+    probe: dict[str, Any] = field(default_factory=dict)  # the size of that which precedes it
     probe_marks: list[Any] = field(default_factory=list)
 
-    def read(self) -> dict[str, Any]:
-        """Returns the fields of a StepTime, with "level" and those of a LinkProbe in "probe"."""
-        times: dict[str, Any] = {"level": self.level, "probe": self.probe}
+    def read(self) -> list[float]:
+        """Returns STEP_TIMES and then PROBE_TIMES. Those that the step lacks are infinite."""
+        step, probe = [math.inf] * len(STEP_TIMES), [math.inf] * len(PROBE_TIMES)
         if self.probe:
-            marks = self.probe_marks
-            seconds = list(map(_seconds, marks, marks[1:]))
+            seconds = list(map(_seconds, self.probe_marks, self.probe_marks[1:]))
             bulk_s, *halves_s = seconds[::2]
-            latency_s = sorted(seconds[1::2])[1]
-            self.probe.update(latency_s=latency_s, bulk_s=bulk_s, half_s=min(halves_s))
+            probe = [sorted(seconds[1::2])[1], bulk_s, min(halves_s)]
         if self.sizes:
             wait_s = sum(_seconds(*each) for each in self.waits)
             overlap_s = _seconds(self.first_bucket, self.ended) if self.first_bucket else 0
-            times.update(
-                step_s=_seconds(self.began, self.ended),
-                wait_s=wait_s,
-                hidden_s=max(overlap_s - wait_s, 0),
-                last_share=self.sizes[-1] / max(sum(self.sizes), 1) if overlap_s else 1,
-            )
-        return times
+            last_share = self.sizes[-1] / max(sum(self.sizes), 1) if overlap_s else 1
+            step = [
+                wait_s,
+                _seconds(self.began, self.ended),
+                max(overlap_s - wait_s, 0),
+                last_share,
+            ]
+        return step + probe
 
 
 class StepClock:
@@ -120,9 +122,10 @@ class StepClock:
             return
         size = min(max(int(share * self.bytes) // 4, 1), LARGEST_PROBE_BYTES // 4)
         values, step = torch.zeros(size, dtype=torch.float32, device=self.device), self.step
-        # The first one aligns the ranks. One delayed latency would make the link seem fast.
+        # The first one aligns the ranks, and uses up the burst of a token bucket. One delayed
+        # latency would make the link seem fast.
         one, half = values[:1], values[size // 2 :]
-        for each in one, values, one, half, one, half, one:
+        for each in values, values, one, half, one, half, one:
             if (work := all_reduce(each)) is not None:
                 work.wait()
             step.probe_marks.append(self._mark())
@@ -130,7 +133,7 @@ class StepClock:
         step.probe = {"share": values.nbytes / self.bytes, "is_largest": is_largest}
         step.began = step.probe_marks[-1]
 
-    def read(self, waits: bool) -> list[dict[str, Any]]:
+    def read(self, waits: bool) -> list[list[float]]:
         """Returns the times of the ended steps that the GPU has completed, or all if it `waits`."""
         times = []
         for step in self.ended:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from collections.abc import Mapping
 
@@ -12,8 +13,17 @@ from .._base.audit.audit import Audit
 from .._base.audit.levels import Findings, Levels
 from .._base.audit.sampling import sum_with
 from .._base.auto_compression import Choice
-from .._base.compression_plan import CompressionPlan
+from .._base.compression_plan import BUCKET_MIB, CompressionPlan
 from .._base.group import Group
+
+
+@functools.lru_cache(maxsize=None)
+def _deciders(group: Group) -> Group:
+    """Collective at the first call. Returns a connection for `auto`, whose all-reduces are in
+    flight while the loop makes its own calls."""
+    connection = group.subgroup(range(group.place.size), {})
+    group.before_close.append(connection.close)
+    return connection
 
 
 class LoopLevels(Levels):
@@ -33,7 +43,8 @@ class LoopLevels(Levels):
             if "int2" in setting.normalised:
                 say("a rule's deltas take int4 for int2")
             setting = setting.not_normalised()
-        choice = Choice(setting.name, model or group, sum_with(group), say)
+        deciders = _deciders(model or group) if setting.levels else group
+        choice = Choice(setting.name, deciders, sum_with(group), say)
         audit = Audit(sum_with(group), group.place.size)
         super().__init__(setting, choice, audit, job.audit_findings or Findings(), say, period)
 
@@ -44,6 +55,10 @@ class LoopLevels(Levels):
         plan = self.plan
         self.audit.restart(plan if self.audit.ranks > 1 else plan.exact, tensors)
         chosen = {**settings, **plan.settings_after(self.given)}
-        if self.setting.name == "auto" and (plan.name != "none" or self.setting.exact_steps):
+        if "exchange.bucket_mib" not in {**job.job().settings, **settings}:
+            chosen.update(plan.bucket_settings(tensors.values(), BUCKET_MIB))
+        # The library counts from its own first step, so it gets the exact steps that are left.
+        has_exact_steps = plan.name != "none" or self.setting.exact_steps
+        if self.setting.levels and has_exact_steps:
             chosen["compress.exact_steps"] = self.exact_steps
         return chosen

@@ -18,7 +18,7 @@ from typing import Any
 
 import torch
 
-from .._base.audit.levels import make_replicas_equal
+from .._base.audit.optimizers import kinds_of, make_replicas_equal
 from .._base.collectives import reduce_sparse, reduce_with_gradient
 from .._base.compression_plan import CompressionPlan
 from .._base.exchange import Exchange
@@ -72,7 +72,7 @@ class Reducer:
         self.reduction = Reduction(op, widens_integers=True)
         self.settings = settings
         self.levels = LoopLevels(plan, self.within)
-        self.levels.optimizers = {type(optimizer)}
+        self.levels.optimizers = kinds_of(optimizer)
         self.clock = self.levels.choice.clock
         if op not in (Average, Sum):
             raise ArgumentError(
@@ -284,7 +284,9 @@ class Reducer:
 
     def rebuild(self, layout: int, order: list[str], state: Mapping[str, Any]) -> None:
         self.cancel()
+        squares = {}
         if self.exchange is not None:
+            squares = self.exchange.running_squares()
             self.earlier_bytes += self.exchange.bytes_sent()
             self.exchange.free()
         self.exchange = None
@@ -303,6 +305,8 @@ class Reducer:
                 )
             if state:
                 self.exchange.load_state_dict(state)
+            else:
+                self.exchange.continue_from(squares)
 
     def reduce_dense(self, used: set[str], mine: dict[str, torch.Tensor]) -> None:
         """Collective. Reduces the `used` gradients in place, and adds to `mine` those that only
@@ -355,7 +359,7 @@ class Reducer:
             return {}
         state = self.exchange.state_dict()
         if self.settings.get("compress.name") == "auto":
-            state.update(selected=self.levels.plan.name, limits=dict(self.levels.limits))
+            state.update(selected=self.levels.plan.name, limits=dict(self.levels.limits.coarsest))
         return state
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:

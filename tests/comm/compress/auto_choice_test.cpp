@@ -1,5 +1,5 @@
 // AutoChoice on simulated trainings. The simulation sends each bucket through a queue, and shares no formula
-// with the prediction.
+// with the prediction. Its audit holds a part of the tensors at a finer level, and changes its mind.
 #include "comm/compress/auto_choice.h"
 
 #include <gtest/gtest.h>
@@ -15,12 +15,15 @@ namespace {
 
 constexpr std::array kShares{1.0, 0.252, 0.127, 0.065};
 constexpr int kSteps = 1000, kRanks = 4;
+/// After leaving `none`, the first steps send 16 bits, and the audit needs further ones to allow two bits.
+constexpr int kFillSteps = 8, kProbation = kFillSteps + 18;
+constexpr std::size_t kFilling = kShares.size();
 
 struct Job {
   double compute_s = 0.2;
   std::function<double(int)> transfer_s = [](int) { return 0.2; };  ///< of all uncompressed buckets
   double latency_s = 5e-5, encode_s = 0;
-  double burst_s = 0;   ///< of a probe's transfer, which a token bucket hides
+  double burst_s = 0;   ///< the transfer that a full token bucket hides
   double jitter_s = 0;  ///< the most by which a probe's transfer is delayed
   double large = 0;     ///< the share of the bytes from which an all-reduce takes `rounds` latencies
   int rounds = 1;
@@ -30,11 +33,15 @@ struct Job {
   double variation = 0, straggling = 0, growth = 0;
   int slow_steps = 0;
   int jump_step = kSteps;  ///< from which on the computation takes 100 times as long
+  std::function<double(int)> held = [](int) { return 0.0; };  ///< the share that the audit keeps at 4 bits
+  std::function<double(int)> probe_error = [](int) { return 1.0; };  ///< multiplies a probe's transfers
+  double wait_noise_s = 0;  ///< a busy machine adds up to this to every fourth wait
   std::uint64_t seed = 1;
 };
 
 struct Outcome {
   double total_s = 0, probing_s = 0;
+  int parts = 0;
   std::vector<std::size_t> levels;
   std::vector<std::string> notes;
   [[nodiscard]] int changes() const {
@@ -48,21 +55,38 @@ class Training {
  public:
   explicit Training(const Job& job) : job_(job), random_(job.seed), noise_(job.seed + 1) {}
 
+  /// Of the bytes. `age` counts the steps since the exchange has left `none`.
+  [[nodiscard]] double share(int number, std::size_t level, int age) const {
+    const double held = age < kProbation ? 1 : job_.held(number);
+    if (level == kFilling) return 0.5;
+    return level == 3 ? held * kShares[2] + (1 - held) * kShares[3] : kShares.at(level);
+  }
+  [[nodiscard]] std::vector<LevelCost> levels(int number, int age) const {
+    std::vector<LevelCost> costs;
+    for (std::size_t level = 0; level < kShares.size(); ++level)
+      costs.push_back({share(number, level, age), encode_s(level)});
+    return costs;
+  }
+
   /// The times of the slowest rank, which waits least.
-  StepTime step(int number, std::size_t level) {
+  StepTime step(int number, std::size_t level, int age) {
+    if (level > 0 && age < kFillSteps) level = kFilling;
     double compute_s = 0;
     for (int rank = 0; rank < kRanks; ++rank)
       compute_s = std::max(compute_s, 1 + job_.straggling * uniform(random_) * uniform(random_));
     compute_s *= job_.compute_s * (1 + job_.variation * (2 * uniform(random_) - 1));
     compute_s *= (1 + job_.growth * number / kSteps) * (number < job_.jump_step ? 1 : 100);
     const double backward_s = job_.backward * compute_s;
-    const double link_s = job_.transfer_s(number) * kShares.at(level) * (0.9 + 0.2 * uniform(random_));
+    const double bytes_s =
+        job_.transfer_s(number) * share(number, level, age) * (0.9 + 0.2 * uniform(random_));
+    const double link_s = std::max(bytes_s - std::min(job_.burst_s, compute_s - backward_s), 0.0);
     const double last = job_.buckets == 1 ? 1 : job_.last_bucket;
     double done_s = 0;
     for (int bucket = 1; bucket <= job_.buckets; ++bucket) {
       const double share = bucket == job_.buckets ? last : (1 - last) / (job_.buckets - 1);
       done_s = std::max(done_s, backward_s * bucket / job_.buckets) + share * link_s + latency_s(share);
     }
+    if (uniform(noise_) < 0.25) done_s += job_.wait_noise_s * uniform(noise_);
     const double wait_s = done_s - backward_s + (level > 0 ? job_.unknown_s : 0) + last * encode_s(level);
     const double pause_s = (number < job_.slow_steps ? 10 : 0) + (number % 200 == 199 ? 20 : 0);
     return {compute_s + pause_s * job_.compute_s + wait_s + (1 - last) * encode_s(level), wait_s,
@@ -71,17 +95,17 @@ class Training {
 
   LinkProbe probe(int number, double share) {
     const auto noisy = [&](double seconds) { return seconds * (0.9 + 0.25 * uniform(noise_)); };
+    double burst_s = job_.burst_s;
     const auto timed_s = [&](double part) {
-      const double transfer_s = std::max(part * job_.transfer_s(number) - job_.burst_s, 0.0);
+      const double needed_s = part * job_.transfer_s(number) * job_.probe_error(number);
+      const double transfer_s = std::max(needed_s - burst_s, 0.0);
+      burst_s = std::max(burst_s - needed_s, 0.0);
       const double seconds = noisy(latency_s(part) + transfer_s);
       return seconds + job_.jitter_s * uniform(noise_);
     };
+    timed_s(share);
     const double one_s = noisy(job_.latency_s), bulk_s = timed_s(share);
-    LinkProbe probe{one_s, bulk_s,     std::min(timed_s(share / 2), timed_s(share / 2)),
-                    share, share >= 1, kRanks};
-    for (std::size_t level = 0; level < kShares.size(); ++level)
-      probe.levels.push_back({kShares.at(level), noisy(encode_s(level))});
-    return probe;
+    return {one_s, bulk_s, std::min(timed_s(share / 2), timed_s(share / 2)), share, share >= 1, kRanks};
   }
 
  private:
@@ -89,20 +113,18 @@ class Training {
   [[nodiscard]] double latency_s(double share) const {
     return job_.latency_s * (share < job_.large ? 1 : job_.rounds);
   }
-  [[nodiscard]] double encode_s(std::size_t level) const {
-    return job_.encode_s * static_cast<double>(std::min<std::size_t>(level, 2));
-  }
+  [[nodiscard]] double encode_s(std::size_t level) const { return level > 0 ? job_.encode_s : 0; }
 
   const Job& job_;
   std::mt19937_64 random_, noise_;
 };
 
-/// As in a script, the first two steps are exact, and a normalised format begins with eight steps of 8 bits.
+/// As in a script, the first two steps are exact.
 double fixed_total_s(const Job& job, std::size_t level) {
   Training training(job);
   double total_s = 0;
   for (int step = 0; step < kSteps; ++step)
-    total_s += training.step(step, step < 2 ? 0 : step < 10 ? std::min<std::size_t>(level, 1) : level).step_s;
+    total_s += training.step(step, step < 2 ? 0 : level, step - 2).step_s;
   return total_s;
 }
 
@@ -112,21 +134,23 @@ Outcome train(const Job& job, std::size_t first_level = 0) {
   AutoDecision decision{.level = first_level};
   Outcome outcome;
   std::vector<LinkProbe> probes;
-  for (int step = 0, untimed = 0, due = 0; step < kSteps; ++step) {
+  int age = 0, audited = first_level > 0 ? kProbation : 0;
+  for (int step = 0, due = 0, at_level = 0; step < kSteps; ++step, ++at_level) {
     const std::size_t level = decision.level;
-    const StepTime time = training.step(step, untimed > 0 ? std::min<std::size_t>(level, 1) : level);
+    const StepTime time = training.step(step, level, age < kFillSteps ? age : std::max(age, audited));
     outcome.total_s += time.step_s;
     outcome.levels.push_back(level);
-    if (untimed-- <= 0) choice.add(time);
+    if (level == 0 || (age >= kFillSteps && at_level > 0)) choice.add(time);
+    age = level > 0 ? age + 1 : 0, audited = std::max(audited, age);
     if (step < due) continue;
     for (const LinkProbe& each : std::exchange(probes, {})) choice.add(each);
-    decision = choice.decide();
+    decision = choice.decide(training.levels(step, audited));
     due = step + decision.steps;
-    if (decision.level != level) untimed = decision.level > 1 ? 8 : 1;
+    if (decision.level != level) at_level = -1, outcome.parts = decision.parts;
     if (decision.is_steady && !decision.note.empty()) outcome.notes.push_back(decision.note);
     if (decision.probe_share > 0) {
       probes.push_back(training.probe(step, decision.probe_share));
-      outcome.probing_s += probes.back().bulk_s + 2 * probes.back().half_s + 4 * probes.back().latency_s;
+      outcome.probing_s += 2 * (probes.back().bulk_s + probes.back().half_s) + 3 * probes.back().latency_s;
     }
   }
   outcome.total_s += outcome.probing_s;
@@ -150,6 +174,11 @@ Job drawn_job(std::uint64_t seed) {
   job.straggling = sometimes(1);
   job.growth = sometimes(2);
   job.slow_steps = static_cast<int>(sometimes(between(3, 40)));
+  job.held = [share = sometimes(between(0.1, 1)), period = static_cast<int>(between(100, 2000))](int step) {
+    return step / period % 2 == 0 ? share : share / 2;
+  };
+  job.burst_s = sometimes(job.compute_s * between(0.01, 1));
+  job.wait_noise_s = sometimes(job.compute_s * between(0.02, 0.5));
   job.seed = seed;
   return job;
 }
@@ -187,9 +216,9 @@ TEST(AutoChoice, goes_straight_to_the_finest_level_that_suffices) {
   for (const auto& [ratio, level] : {std::pair{0.1, 0U}, {0.7, 1U}, {20.0, 3U}}) {
     const Outcome outcome = train({.transfer_s = [ratio = ratio](int) { return 0.2 * ratio; }});
     EXPECT_EQ(outcome.levels.back(), level);
-    EXPECT_EQ(outcome.changes(), level > 0 ? 1 : 0);
-    EXPECT_EQ(outcome.notes.size(), 1U);
-    EXPECT_EQ(outcome.levels[ratio > 1 ? 2 : 8], level);
+    EXPECT_EQ(outcome.changes(), level == 3 ? 2 : level);  // two bits follow their audit
+    EXPECT_EQ(outcome.notes.size(), level == 3 ? 2U : 1U);
+    EXPECT_EQ(outcome.levels[ratio > 1 ? 2 : 8], std::min(level, 2U));
   }
 }
 
@@ -223,7 +252,7 @@ TEST(AutoChoice, probes_stay_cheap_on_a_noisy_link_with_a_token_bucket) {
   Job job{.compute_s = 0.01, .burst_s = 0.02, .buckets = 1};
   job.transfer_s = [](int step) { return step / 16 % 2 == 0 ? 0.15 : 0.3; };
   const Outcome outcome = train(job);
-  EXPECT_EQ(outcome.levels[20], 3U);
+  EXPECT_EQ(outcome.levels[50], 3U);
   EXPECT_LT(outcome.probing_s, 0.04 * outcome.total_s);
 }
 
@@ -245,11 +274,12 @@ TEST(AutoChoice, leaves_a_level_that_costs_more_than_predicted) {
 
 TEST(AutoChoice, follows_the_link_in_both_directions) {
   const Outcome outcome = train({.transfer_s = [](int step) { return step / 300 == 1 ? 1.5 : 0.03; }});
-  EXPECT_EQ(outcome.changes(), 2);
-  EXPECT_EQ(outcome.levels[330], 3U);
+  EXPECT_EQ(outcome.changes(), 3);
+  EXPECT_EQ(outcome.levels[330], 2U);
+  EXPECT_EQ(outcome.levels[370], 3U);
   EXPECT_EQ(outcome.levels[630], 0U);
-  ASSERT_EQ(outcome.notes.size(), 3U);
-  EXPECT_NE(outcome.notes[2].find("ms with int2, and is "), std::string::npos) << outcome.notes[2];
+  ASSERT_EQ(outcome.notes.size(), 4U);
+  EXPECT_NE(outcome.notes[3].find("ms with int2, and is "), std::string::npos) << outcome.notes[3];
 }
 
 TEST(AutoChoice, a_resumed_run_keeps_its_level_only_on_a_slow_link) {
@@ -257,11 +287,68 @@ TEST(AutoChoice, a_resumed_run_keeps_its_level_only_on_a_slow_link) {
   EXPECT_EQ(train({.transfer_s = [](int) { return 0.01; }}, 3).levels[30], 0U);
 }
 
+TEST(AutoChoice, undoes_a_level_that_takes_more_round_trips_and_tries_ever_less_often) {
+  const Outcome outcome = train({.compute_s = 0.01,
+                                 .transfer_s = [](int) { return 0.085; },
+                                 .latency_s = 0.05,
+                                 .unknown_s = 0.2,
+                                 .buckets = 1});
+  EXPECT_EQ(outcome.changes(), 4);
+  EXPECT_EQ(outcome.levels[20], 0U);
+  EXPECT_NE(outcome.notes.at(0).find("has not helped"), std::string::npos) << outcome.notes[0];
+}
+
+TEST(AutoChoice, undoes_a_level_that_gains_nothing) {
+  const Outcome outcome = train({.transfer_s = [](int) { return 0.05; }, .unknown_s = 0.042, .buckets = 1});
+  EXPECT_LT(kSteps - std::ranges::count(outcome.levels, 0), 50);
+}
+
+TEST(AutoChoice, ends_a_rest_if_the_link_becomes_much_slower) {
+  const auto transfer_s = [](int step) { return step < 100 ? 0.05 : 2.0; };
+  EXPECT_GT(train({.transfer_s = transfer_s, .unknown_s = 0.1, .buckets = 1}).levels[130], 0U);
+}
+
+/// The probes of a link whose burst exceeds them see no limit at all.
+TEST(AutoChoice, undoes_a_return_to_none_that_a_misleading_probe_has_caused) {
+  Job job{.compute_s = 0.004, .transfer_s = [](int) { return 0.05; }, .buckets = 1};
+  job.probe_error = [](int step) { return step < 50 ? 1 : 0.001; };
+  const Outcome outcome = train(job);
+  EXPECT_LT(std::ranges::count(outcome.levels, 0), kSteps / 40);
+  EXPECT_EQ(outcome.levels.back(), 3U);
+}
+
+TEST(AutoChoice, single_slow_steps_are_no_reason_to_compress) {
+  for (std::uint64_t seed = 0; seed < 50; ++seed) {
+    Job job{.transfer_s = [](int) { return 0.03; }, .last_bucket = 0.05, .wait_noise_s = 0.04, .seed = seed};
+    EXPECT_LT(kSteps - std::ranges::count(train(job).levels, 0), 100) << seed;
+  }
+}
+
+TEST(AutoChoice, joins_parts_until_they_last_several_round_trips) {
+  const auto parts = [](double latency_s, double transfer_s) {
+    return train({.transfer_s = [=](int) { return transfer_s; }, .latency_s = latency_s}).parts;
+  };
+  EXPECT_EQ(parts(0.025, 2), 1);
+  EXPECT_GT(parts(0.025, 200), 5);
+  EXPECT_LT(parts(0.025, 200), 75);
+  EXPECT_GT(parts(5e-5, 0.2), 100);  // the backward pass hides that many
+}
+
+TEST(AutoChoice, forgets_how_much_the_earlier_steps_have_hidden) {
+  Job job{.compute_s = 0.002, .transfer_s = [](int) { return 0.05; }, .last_bucket = 0.01, .jump_step = 500};
+  EXPECT_EQ(train(job).levels[570], 0U);
+}
+
+TEST(AutoChoice, says_why_it_stays_exact) {
+  const Outcome outcome = train({.transfer_s = [](int) { return 0.002; }, .latency_s = 0.04});
+  EXPECT_NE(outcome.notes.at(0).find("would not shorten the step"), std::string::npos) << outcome.notes[0];
+  EXPECT_EQ(train({.transfer_s = [](int) { return 0.002; }}).probing_s, 0);
+}
+
 TEST(AutoChoice, leaves_a_level_that_is_no_longer_allowed) {
   AutoChoice choice(3);
   choice.add(StepTime{1, 0.5});
-  choice.add(LinkProbe{0, 8, 4, 1, true, 2, {{1}, {0.25}, {0.125}}});
-  EXPECT_EQ(choice.decide().level, 2U);
+  EXPECT_EQ(choice.decide({{1}, {0.25}, {0.125}}).level, 2U);
 }
 
 }  // namespace

@@ -21,6 +21,7 @@ using Squares = std::vector<std::uint16_t>;
 /// Empty `squares` are all equal. Nothing beyond the values may be written.
 Values round_trip(const Values& x, int bits, Squares squares = {}) {
   const auto count = std::ssize(x), blocks = normalised_shape(bits).blocks(count);
+  squares.resize(x.size(), kUnitScale);
   squares.resize(static_cast<std::size_t>(256 * blocks));
   Squares scales(static_cast<std::size_t>(blocks)), words(static_cast<std::size_t>(16 * blocks * bits));
   const NormalisedBlocks all{scales.data(), words.data(), bits, squares.data()};
@@ -55,7 +56,7 @@ TEST(Normalised, is_unbiased_with_the_error_of_the_best_uniform_levels) {
 }
 
 TEST(Normalised, takes_any_size_and_keeps_blocks_of_zeros) {
-  for (const int bits : {2, 4, 8}) {
+  for (const int bits : {2, 4, 8, kFillBits}) {
     EXPECT_TRUE(round_trip({}, bits).empty());
     EXPECT_NEAR(round_trip({3}, bits)[0], 3, 0.02);
     EXPECT_EQ(length(round_trip(Values(1031), bits)), 0);
@@ -63,12 +64,41 @@ TEST(Normalised, takes_any_size_and_keeps_blocks_of_zeros) {
   }
 }
 
-TEST(Normalised, units_that_do_not_fit_are_left_out) {
-  Squares squares(1024);
+TEST(Normalised, the_filling_keeps_eight_bits_of_every_value) {
+  const Values x = times(times(normals(1031, 0, 0), 1e-12F, 3), 0, 5), seen = round_trip(x, kFillBits);
+  for (std::size_t i = 0; i < x.size(); ++i) EXPECT_LE(std::abs(seen[i] - x[i]), std::abs(x[i]) / 256) << i;
+}
+
+TEST(Normalised, blocks_whose_units_do_not_fit_stay_unbiased) {
+  Squares squares(1 << 18, kLeastSquare);
   for (std::size_t i = 0; i < squares.size(); i += 2) squares[i] = kUnitScale;
-  const Values x = normals(1024, 0, 0), fitting = times(x, 16384, 2);
-  EXPECT_LT(relative_error(round_trip(x, 2, squares), x), 0.42);
-  EXPECT_NE(round_trip(fitting, 2, squares), round_trip(fitting, 2));
+  const Values x = times(normals(1 << 18, 0, 0), 30, 2);
+  for (const auto& [bits, most] : {std::pair{2, 1.4}, {4, 0.25}, {8, 0.015}}) {
+    const Values seen = round_trip(x, bits, squares);
+    EXPECT_LT(relative_error(seen, x), most) << bits;
+    EXPECT_NEAR(gain(times(seen, 0, 2), times(x, 0, 2)), 1, 0.1) << "the small values, with " << bits;
+  }
+}
+
+TEST(Normalised, zeros_stay_zero_if_they_have_always_been_or_are_many) {
+  for (const int bits : {2, 4, 8}) {
+    const auto moved = [&](std::size_t stride, std::uint16_t square) {
+      Squares squares(4096, kUnitScale);
+      for (std::size_t i = 0; i < squares.size(); i += stride) squares[i] = square;
+      const Values seen = round_trip(times(normals(4096, 0, 0), 0, stride), bits, squares);
+      return seen != times(seen, 0, stride);
+    };
+    EXPECT_FALSE(moved(256, 0) || moved(2, 0) || moved(32, kUnitScale)) << bits;
+    EXPECT_TRUE(moved(64, kUnitScale)) << "a few new zeros do not cost the rotation";
+  }
+}
+
+TEST(Normalised, a_first_gradient_is_not_lost) {
+  Squares squares(256, kUnitScale);
+  squares[7] = 0;
+  Values x = normals(256, 0, 0);
+  x[7] = 2;
+  EXPECT_NEAR(round_trip(x, 8, squares)[7], 2, 0.05);
 }
 
 TEST(Normalised, mean_squares_ignore_blocks_that_are_zero_or_not_finite) {
@@ -124,7 +154,7 @@ TEST(Normalised, a_new_loss_scale_changes_no_bit_of_the_unscaled_result) {
   EXPECT_EQ(times(run(lab, 3, scaled).sum, 4), run(lab, 3, uneven).sum);
 }
 
-TEST(Normalised, sends_eight_bits_first_and_after_a_restart) {
+TEST(Normalised, sends_sixteen_bits_first_and_after_a_restart) {
   run_ranks_as_threads(3, [](World& world) {
     Rig rig(world, "int2"), restarted(world, "int2");
     const auto bytes = [](Rig& each, std::int64_t step) {
@@ -133,11 +163,23 @@ TEST(Normalised, sends_eight_bits_first_and_after_a_restart) {
       return each.sent_bytes();
     };
     const std::int64_t filling = bytes(rig, kFillSteps - 1), steady = bytes(rig, kFillSteps);
-    EXPECT_GT(filling, 3 * steady);
+    EXPECT_GT(filling, 5 * steady);
     EXPECT_FALSE(restarted.exchange().compression().load(StateReader(StateMap{})));
     EXPECT_EQ(bytes(restarted, 500), filling);
     EXPECT_EQ(bytes(restarted, 499 + kFillSteps), filling);
     EXPECT_EQ(bytes(restarted, 500 + kFillSteps), steady);
+  });
+}
+
+TEST(Normalised, other_bits_continue_with_the_mean_squares) {
+  run_ranks_as_threads(3, [](World& world) {
+    Rig earlier(world, "int4"), later(world, "int2"), steady(world, "int2");
+    for (Rig* rig : {&earlier, &steady}) rig->step(kFillSteps, 1);
+    const StateMap saved = earlier.state();
+    EXPECT_FALSE(later.exchange().compression().load(StateReader(saved)));
+    later.exchange().compression().carry(StateReader(saved));
+    later.step(kFillSteps + 1, 1);
+    EXPECT_EQ(later.sent_bytes(), steady.sent_bytes());
   });
 }
 
@@ -146,7 +188,7 @@ TEST(Normalised, after_the_filling_all_ranks_agree_and_resume_on_any_plan) {
     run_ranks_as_threads(Topology::in_blocks(7, 3), [&](World& world) {
       const RigOptions options{.place = {.schedule = algorithm, .names_schedule = true}};
       Rig whole(world, "int2", options), resumed(world, "int2", options);
-      for (std::int64_t step = 5; step < 10; ++step) whole.step(step, 1);
+      for (std::int64_t step = 0; step < 10; ++step) whole.step(step, 1);
       const StateMap saved = whole.state();
       ASSERT_TRUE(resumed.exchange().compression().load(StateReader(saved)));
       resumed.step(10, 1, world.rank() == 4);

@@ -30,7 +30,7 @@ TEST_F(GpuKernels, residuals_are_added_and_kept_or_restored) {
 }
 
 /// Three steps of a rank that adds its payload to its own values. The blocks have very different sizes, one
-/// is zero, and in the last step the units of some do not fit.
+/// is zero, some have masks, and in the last step the units of some do not fit.
 Floats normalised_steps(const Site& on, std::int64_t count, int bits, std::int32_t later_age) {
   const std::int64_t blocks = normalised_shape(bits).blocks(count);
   const FlatArray squares = on.floats(128 * blocks),
@@ -44,6 +44,7 @@ Floats normalised_steps(const Site& on, std::int64_t count, int bits, std::int32
     constexpr float kSizes[] = {1, 1e-20f, 0, 1e20f, 1e-33f};
     for (std::size_t i = 0; i < values.size(); ++i)
       values[i] *= kSizes[i / 256 % 5] * (i % 16 == 0 && (step < 2 || i < 2000) ? 1000.0f : 1);
+    for (std::size_t i = 2600; i < values.size(); i += step == 2 && i > 4000 ? 5 : 100) values[i] = 0;
     const FlatArray x = on.holding(values);
     on.kernels.encode_normalised(x.span, all, *on.stream);
     on.kernels.decode_normalised(all, x.span, step == 1 ? Codec::Into::add : Codec::Into::replace,
@@ -60,7 +61,7 @@ Floats normalised_steps(const Site& on, std::int64_t count, int bits, std::int32
 }
 
 TEST_F(GpuKernels, normalised_blocks_have_the_hosts_bits) {
-  for (const int bits : {2, 4, 8}) {
+  for (const int bits : {2, 4, 8, kFillBits}) {
     for (const std::int64_t count : {0, 1, 257, 5003})
       expect_same(std::to_string(count) + " values of " + std::to_string(bits) + " bits",
                   [&](const Site& on) { return normalised_steps(on, count, bits, 20); });

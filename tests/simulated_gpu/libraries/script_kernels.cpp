@@ -16,9 +16,10 @@ namespace script = lockstep::comm::gpu::script;
 std::int64_t traffic_of(const script::Job& job) {
   const std::int64_t payloads = job.copies + (job.payload == nullptr ? 0 : 1);
   std::int64_t bytes = payloads * job.blocks * script::row_bytes(job.levels);
-  if (job.squares != nullptr) {
-    const std::int64_t encoded = job.payload == nullptr ? 512 : 32 * job.bits + 2;  // or the new squares
-    bytes = job.blocks * (job.copies * (32 * job.received_bits + 2) + 512 + encoded);
+  if (job.bits != 0) {
+    const std::int64_t squares = job.squares == nullptr ? 0 : 512;
+    const std::int64_t encoded = job.payload == nullptr ? squares : 32 * job.bits + 2;
+    bytes = job.blocks * (job.copies * (32 * job.received_bits + 2) + squares + encoded);
   }
   if (job.residual != nullptr) bytes += 2 * job.blocks * script::row_bytes(script::kInt8Levels);
   for (std::int64_t i = 0; i < job.piece_count; ++i)

@@ -264,13 +264,30 @@ def test_auto_keeps_its_level_in_a_cuda_graph(scripts):
     assert "the CUDA graph keeps compress.name=int8" in scripts.log
 
 
-def test_too_little_shared_memory_keeps_gpus_without_peer_access_exact(scripts):
+@pytest.mark.parametrize("free_mib, reason", [(10**4, ""), (0, "MiB of GPU memory")])
+def test_auto_stays_exact_if_its_state_does_not_fit(scripts, free_mib, reason):
+    full = f"""
+    from lockstep._base.auto_compression import Choice
+    Choice._decide = lambda *_: ("int4", 0, 1, True)
+    if rank == 1:
+        torch.cuda.mem_get_info = lambda _: ({free_mib} << 20, 1 << 40)
+        torch.cuda.max_memory_allocated = torch.cuda.memory_reserved
+    """
+    scripts.write(START, full, BUCKETS, TRAIN)
+    first, second = (weights for weights, _ in train(scripts, ["compress.name=auto"], "cuda", 2))
+    torch.testing.assert_close(first, second, rtol=0, atol=0)
+    assert reason in "".join(scripts.warnings()) and ("int4 sends" in scripts.log) == (not reason)
+
+
+@pytest.mark.parametrize("ranks, needed_mib", [(2, 37), (4, 221)])
+def test_too_little_shared_memory_keeps_gpus_without_peer_access_exact(scripts, ranks, needed_mib):
     small = (
-        "import shutil, types; shutil.disk_usage = lambda _: types.SimpleNamespace(free=64 << 20)"
+        "import shutil, types; shutil.disk_usage = lambda _: types.SimpleNamespace(free=27 << 20)"
     )
     scripts.write(START, small, BUCKETS, TRAIN)
-    train(scripts, ["compress.name=int8"], "cuda", 4)
-    assert "need 221 MiB of /dev/shm" in scripts.warnings()[0] and "int8 sends" not in scripts.log
+    train(scripts, ["compress.name=int8"], "cuda", ranks)
+    assert f"need {needed_mib} MiB of /dev/shm" in scripts.warnings()[0]
+    assert "int8 sends" not in scripts.log
 
 
 def test_subgroups_take_one_split_for_each_partition(scripts):

@@ -12,6 +12,7 @@ import math, sys, torch, torch.distributed as dist, simulated_gpu as gpu
 from unittest import mock
 from lockstep._base.compression_plan import CompressionPlan
 from lockstep._run.compression import kernels as device_kernels
+from lockstep._run.compression.normalised import Squares
 from lockstep._run.compression.ranks import Ranks
 from lockstep._run.compression.reduce_scatter import reduce_scatter
 from lockstep._run.compression.device_exchange import DeviceExchange
@@ -44,7 +45,7 @@ def means(device, steps):
 AGREES = """
 with mock.patch("torch.cuda.empty_cache") as empty_cache:
     means(GPU, [0, 1])
-assert empty_cache.call_count == len(RANKS[GPU].stages()), "NCCL needs room for new peers, once"
+assert empty_cache.call_count == len(RANKS[GPU].stages), "NCCL needs room for new peers, once"
 expected = means(CPU, [0, 1, 2])
 everyone = [torch.empty_like(expected) for _ in range(size)]
 dist.all_gather(everyone, expected, RANKS[CPU].group)
@@ -61,8 +62,14 @@ whole = gradients(0, CPU)["a"].view(-1)[:660].bfloat16()
 sums = [torch.empty(660 // size, device=each) for each in RANKS]
 for each, total in zip(RANKS, sums):
     operations, _ = device_kernels.fastest("int4", True, each)
-    reduce_scatter(operations, RANKS[each], [whole.to(each).view(size, -1)], [total], 1)
+    reduce_scatter(operations, None, RANKS[each], [whole.to(each).view(size, -1)], [total], 1)
 torch.testing.assert_close(*sums, check_device=False)
+whole[::300] = 0
+for each, total in zip(RANKS, sums):
+    operations, _ = device_kernels.fastest("int4", True, each)
+    inputs = [whole.to(each).view(size, -1)]
+    reduce_scatter(operations, Squares(None, 4), RANKS[each], inputs, [total], 1)
+assert sums[0].cpu().equal(sums[1]) and (rank or sums[1][0] == 0)
 """
 NORMALISED = """
 PLAN = CompressionPlan("int2", {"int2": {"normalise": True}})
@@ -99,7 +106,7 @@ print(f"costs: {held:.2f} {counted['kernels'] / len(buckets):.2f} {counted['byte
 ONE_NODE_ALONE = """
 torch.cuda.synchronize()
 if rank < 2:
-    received = RANKS[GPU].all_to_all(torch.full((2, 3), rank, device=GPU), range(2))
+    received = RANKS[GPU].all_to_all(torch.full((2, 3), rank, device=GPU), RANKS[GPU].stages[0])
     assert received.tolist() == [[0] * 3, [1] * 3]
 dist.barrier(RANKS[CPU].group)
 """

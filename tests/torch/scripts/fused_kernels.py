@@ -19,7 +19,7 @@ from lockstep._run.compression import kernels as device_kernels
 from lockstep._run.compression.device_exchange import DeviceExchange
 from lockstep._run.compression.encoding import BLOCK, Operations, Padded, Residual
 from lockstep._run.compression.normalised import Squares
-from lockstep._run.compression.ranks import Ranks
+from lockstep._run.compression.ranks import Ranks, plan_stages
 
 GPU, CPU = torch.device("cuda", 0), torch.device("cpu")
 FORMATS = ("int4", True), ("int8", False), ("int4", False), ("int8", True)
@@ -86,7 +86,8 @@ def normalised_step(operations, gradients, squares, bits, age):
 
 
 def check_normalised_blocks_have_the_same_bits(kernels, operations, bits):
-    """The last two blocks are not finite. In the last step, the units of the first do not fit."""
+    """The last two blocks are not finite. In the last step, the units of the first do not fit,
+    and the sixth gets a mask. Every hundredth value is always zero."""
     sizes = torch.tensor([1, 1e-20, 1e20, 0, 1e-42, 1, 1, 1]).repeat_interleave(BLOCK)[:-77]
     uneven = torch.where(torch.arange(len(sizes)) % 15 == 0, 1000 * sizes, sizes)
     squares = torch.zeros(8, BLOCK, dtype=torch.int16)
@@ -95,6 +96,8 @@ def check_normalised_blocks_have_the_same_bits(kernels, operations, bits):
         gradients[1, 6 * BLOCK], gradients[2, 7 * BLOCK + 1] = math.nan, math.inf
         if age == 50:
             gradients[:, :BLOCK] = torch.randn(3, BLOCK)
+            gradients[:, 5 * BLOCK : 6 * BLOCK : 3] = 0
+        gradients[:, ::100] = 0
         _, older = normalised_step(operations, gradients, squares, bits, age + 1)
         *others, (expected, squares) = (
             normalised_step(each, gradients.to(device), squares, bits, age)
@@ -105,6 +108,7 @@ def check_normalised_blocks_have_the_same_bits(kernels, operations, bits):
                 expected.view(torch.int32)[: 6 * BLOCK]
             )
             assert state.equal(squares) and not mean[6 * BLOCK :].isfinite().any()
+        assert not expected[: 6 * BLOCK][~gradients.any(0)[: 6 * BLOCK]].any()
         assert squares.equal(older) == (age == 50), "a young state must depend on its age"
         assert squares.view(torch.bfloat16).isfinite().all() and not squares[6:].any()
 
@@ -113,9 +117,10 @@ class Alone(Ranks):
     """The first of several ranks, whose collectives are local and give meaningless values."""
 
     def __init__(self):
-        self.rank, self.size, self.per_node = 0, 4, 4
+        self.rank, self.size = 0, 4
+        self.owners, self.stages = plan_stages("aaaa", 0)
 
-    def all_to_all(self, rows, peers):
+    def all_to_all(self, rows, stage):
         return rows
 
     def all_gather(self, rows):
@@ -175,7 +180,7 @@ if __name__ == "__main__":
         layouts = LAYOUTS if (name, rotates) == FORMATS[0] else LAYOUTS[:1]
         check_integers_give_the_same_bits(kernels, operations, layouts)
         check_any_values_decode_to_the_same_bits(kernels, operations)
-    for bits in 2, 4, 8:
+    for bits in 2, 4, 8, 16:
         check_normalised_blocks_have_the_same_bits(kernels, operations, bits)
     print("the kernels agree with the operations")
     if "SIMULATED_GPU_BUILD" not in os.environ:

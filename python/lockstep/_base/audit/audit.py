@@ -1,8 +1,8 @@
 """Decides from the samples whether an exchange estimates the mean at all, and how well.
 
-The *error share* of a weight is its squared error divided by the mean square of its decoded values:
-the part of Adam's second moment that is compression error. That of a tensor is the mean of its
-weights' shares.
+A *window* is some audits of the same weights. The *error share* of a weight is its squared error in
+a window, divided by that plus its squared gradient: the part of Adam's second moment that is
+compression error. That of a tensor is the median of its weights' shares.
 """
 
 from __future__ import annotations
@@ -20,24 +20,26 @@ from ..messages import listing
 from ..stepping import is_capturing
 from .sampling import VALUES, AllReduce, Measurement, Places, Sample
 
-IN_A_ROW = 8  # the first steps are all audited
+WINDOW = 6  # audits
+WINDOWS = 3  # in a row must agree; so many follow each new exchange without a gap
 PERIOD = 7  # steps between later audits; a prime meets each of several alternating passes
-WINDOW = 16  # audits that sample the same weights
 GPU_DELAY = 3  # steps after which a GPU has almost always completed an audit
 # A fault must show in this many audits in a row. A compressor without an error bound gets more.
 STRIKES, STRIKES_WITHOUT_BOUND = 4, 8
 LARGEST_ERROR = 1.5  # in root mean squares; a few values of a sparse tensor must not decide
 LARGEST_BIAS = 0.1  # of the squared error along the mean; a factor of 2 gives 0.25
 LOST = 10  # a weight whose squared error is this many times its signal no longer learns
+LOST_SHARE = 0.04  # of a tensor's weights may be lost; the median hides even more
 DIFFERENT = "the ranks have decoded different values"
 
 
 class Share(NamedTuple):
-    """The compression error of a tensor in the current window."""
+    """The compression error of a tensor in a window."""
 
-    mean: float  # its error share
+    median: float  # its error share
+    tail: float  # the squared error over the signal that LOST_SHARE of its weights exceed
     lost: float  # the fraction of its weights that no longer learn
-    audits: int
+    zeros: float  # the fraction of its gradients that are zero
 
 
 class Audit:
@@ -48,33 +50,50 @@ class Audit:
         self.all_reduce, self.ranks, self.shard = all_reduce, ranks, shard
         self.steps = self.evaluated = 0
         self.failure = ""  # why the results cannot be trusted
+        self.flag = self.any_flag = False  # each audit passes the former on to all ranks
+        self.normalised: set[str] = set()  # the tensors with a running RMS
+        self.filled = 0  # the step from which it has the format's own bits
         self.restart(CompressionPlan("none", {}), {})
 
     def restart(self, plan: CompressionPlan, tensors: Mapping[str, Tensor]) -> None:
         """Begins with other compressors for these tensors, and drops the unfinished audits."""
-        self.plan = plan
+        self.plan, self.began = plan, self.steps
         self.compressors = {name: plan.compressor_of(name, each) for name, each in tensors.items()}
-        self.in_a_row = IN_A_ROW + plan.fill_steps  # the next steps that are all audited
-        self.filled = self.steps + plan.fill_steps  # earlier errors are smaller than the format's
+        if tensors or not plan.label:
+            formats, earlier = plan.normalised if plan.has_rms else (), self.normalised
+            self.normalised = {name for name, each in self.compressors.items() if each in formats}
+            if self.normalised - earlier:
+                self.filled = self.steps + plan.fill_steps
+        # The next steps that are all audited.
+        self.in_a_row = max(self.filled - self.steps, 0) + WINDOWS * WINDOW
         self.sample: Sample | None = None
         self.pending: collections.deque[Sample] = collections.deque()
         self.strikes: dict[str, tuple[int, float]] = {}  # with the last squared error
         self._new_window()
+        self.summed = self.places  # those of `sums`
+        self.sums: dict[str, Tensor] = {}  # of squared errors, decoded and true values, and zeros
+
+    def include(self, name: str, tensor: Tensor) -> None:
+        self.compressors[name] = self.plan.compressor_of(name, tensor)
 
     def _new_window(self) -> None:
-        self.places = Places(self.steps)
-        self.window: dict[str, Tensor] = {}  # sums of squared errors, decoded and true values
-        self.counts: collections.Counter[str] = collections.Counter()
+        self.places, self.sampled = Places(self.steps), 0
+
+    def hurry(self) -> None:
+        """Completes the next window without a gap."""
+        self.in_a_row = max(self.in_a_row, WINDOW)
+
+    @property
+    def is_typical(self) -> bool:
+        """Returns whether this step sends the usual bytes. A new exchange first allocates."""
+        has_exchange = bool(self.compressors) and self.steps > self.began
+        return not self.plan.label or (has_exchange and self.steps >= self.filled)
 
     @property
     def is_due(self) -> bool:
         """Returns whether this step is audited. A CUDA graph would repeat a captured audit."""
         is_turn = self.in_a_row > 0 or self.steps % PERIOD == 0
         return is_turn and bool(self.plan.label) and not is_capturing()
-
-    def is_full(self, share: Share, audits: int) -> bool:
-        """Returns whether a share has so many audits of the format's own bits."""
-        return self.steps > self.filled and share.audits >= audits
 
     def before(
         self, gradients: Mapping[str, Tensor], sizes: Mapping[str, int] | None = None
@@ -90,15 +109,16 @@ class Audit:
             self.sample.after(results, factor)
 
     def end_step(self, waits: bool) -> dict[str, Share]:
-        """Collective. Returns the shares that earlier audits have updated, and may set `failure`.
+        """Collective. Returns the shares of a window that has ended, and may set `failure`.
         If it `waits`, that includes the audit of this step."""
         sample, self.sample = self.sample, None
         if sample is not None and sample.outputs:
-            sample.start(self.all_reduce)
+            sample.start(self.all_reduce, self.flag)
             self.pending.append(sample)
-            self.in_a_row -= 1
+            self.in_a_row, self.sampled = self.in_a_row - 1, self.sampled + 1
+            sample.ends_window = self.sampled == WINDOW
         self.steps += 1
-        if self.steps == self.filled:
+        if self.sampled == WINDOW or self.steps <= self.filled:
             self._new_window()
         for each in self.pending:
             if each is not sample:
@@ -117,18 +137,26 @@ class Audit:
             self.failure = DIFFERENT
             return {}
         names = list(sample.outputs)
+        self.any_flag = found.flag
         self._check_estimate(names, found)
         if self.strikes:
             self.in_a_row = max(self.in_a_row, 1 + GPU_DELAY)
-        if self.strikes or max(self.counts.values(), default=0) >= WINDOW:
-            self._new_window()  # other places also rule out an unlucky sample
-        squares = torch.stack([found.decoded - found.exact, found.decoded, found.exact], 1).square()
-        is_finite = squares.sum((1, 2)).isfinite().tolist()  # the script handles NaN and Inf
-        is_lossy = (self.compressors[name] != "none" for name in names)
-        rows = [row for row, each in enumerate(zip(is_finite, is_lossy)) if all(each)]
-        if sample.places is not self.places or not rows:
-            return {}
-        return self._add([names[row] for row in rows], squares[rows], found.resolution[rows])
+            self._new_window()  # other places rule out an unlucky sample
+        if sample.places is not self.summed:
+            self.summed, self.sums = sample.places, {}
+        errors, floor = (found.decoded - found.exact).square(), found.resolution[:, None]
+        terms = (
+            (errors - floor).relu(),
+            found.decoded.square(),
+            found.exact.square(),
+            found.exact == 0,
+        )
+        stacked = torch.stack(terms, 1)
+        # The script handles NaN and Inf.
+        for name, row, is_finite in zip(names, stacked, stacked.sum((1, 2)).isfinite().tolist()):
+            if is_finite and self.compressors[name] != "none":
+                self.sums[name] = row + self.sums.get(name, 0)
+        return self._shares() if sample.ends_window and self.sums else {}
 
     def _check_estimate(self, names: list[str], found: Measurement) -> None:
         """Counts a strike for each tensor that is far off, and sets `failure` if that lasts."""
@@ -159,17 +187,13 @@ class Audit:
         if failed:
             self.failure = f"the decoded values of {listing(failed)} are far from the true mean"
 
-    def _add(self, names: list[str], squares: Tensor, resolution: Tensor) -> dict[str, Share]:
-        """Adds an audit to the window, and returns the new shares."""
-        nothing = torch.zeros_like(squares[0])
-        sums = squares + torch.stack([self.window.get(name, nothing) for name in names])
-        self.window.update(zip(names, sums))
-        self.counts.update(names)
-        errors, decoded, exact = sums.unbind(1)
-        floor = WINDOW * resolution[:, None]
-        shares = errors / (torch.maximum(errors, decoded) + floor)
-        is_lost = (errors > LOST * torch.minimum(decoded, exact) + floor) & (exact > 0)
-        # Weights without gradients do not count, but a few weights must not decide alone.
-        used = (errors + decoded).count_nonzero(1).clamp(min=VALUES // 4)
-        rows = (torch.stack([shares.sum(1), is_lost.sum(1)]) / used).T.tolist()
-        return {name: Share(a, b, self.counts[name]) for name, (a, b) in zip(names, rows)}
+    def _shares(self) -> dict[str, Share]:
+        """Returns the shares of the window. Weights without gradients and errors do not count."""
+        errors, decoded, exact, zeros = torch.stack([*self.sums.values()]).unbind(1)
+        medians = (errors / (errors + exact)).nanmedian(1).values.nan_to_num(0)
+        ratios = (errors / torch.minimum(decoded, exact)).where(exact > 0, 0).nan_to_num(0)
+        # With a running RMS, a small gradient is rounded to zero only at random, and is not lost.
+        ratios[[name in self.normalised for name in self.sums]] = 0
+        tails = ratios.kthvalue(VALUES - int(LOST_SHARE * VALUES), 1).values
+        columns = medians, tails, (ratios > LOST).sum(1) / VALUES, zeros.mean(1) / WINDOW
+        return {name: Share(*row) for name, row in zip(self.sums, torch.stack(columns, 1).tolist())}

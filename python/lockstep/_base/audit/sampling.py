@@ -67,6 +67,7 @@ class Measurement(NamedTuple):
     scale: Tensor  # the mean square of the ranks' parts or of their result, whichever is larger
     resolution: Tensor  # the squared error that the gradient's own type can cause
     is_empty: Tensor  # all of the tensor has become zero
+    flag: bool  # that of any rank
 
 
 class Sample:
@@ -77,6 +78,7 @@ class Sample:
         self.inputs: dict[str, tuple[Tensor, Tensor, int]] = {}  # the sample, norm and size
         self.outputs: dict[str, tuple[Tensor, Tensor, float]] = {}  # the sample, norm and factor
         self.work: Any = None
+        self.ends_window = False
         self.arrival: Any = None  # the event after the copy from a GPU
 
     def before(self, gradients: Mapping[str, Tensor], sizes: Mapping[str, int]) -> None:
@@ -97,7 +99,7 @@ class Sample:
                 is_own = places // len(each) == self.shard
                 self.outputs[name] = each.take(places % len(each)) * is_own, norm, factor
 
-    def start(self, all_reduce: AllReduce) -> None:
+    def start(self, all_reduce: AllReduce, flag: bool) -> None:
         """Collective. Starts the sums. Replicas send a hash in place of their decoded values."""
         own, own_norms, _ = zip(*(self.inputs[name] for name in self.outputs))
         decoded, norms, _ = zip(*self.outputs.values())
@@ -107,7 +109,8 @@ class Sample:
         indices = torch.arange(len(results), device=results.device)
         terms = results.nan_to_num(0).view(torch.int32) * (indices + 1) % HASH_MODULUS
         bits = (terms.sum() % HASH_MODULUS).expand(HASH_BITS) >> indices[:HASH_BITS] & 1
-        self.sums = torch.cat([bits.float(), squares, torch.cat(own).float(), results])
+        flags = squares.new_full([1], flag)
+        self.sums = torch.cat([flags, bits.float(), squares, torch.cat(own).float(), results])
         self.work = all_reduce(self.sums[: -len(results)] if self.shard is None else self.sums)
 
     def fetch(self) -> None:
@@ -126,8 +129,8 @@ class Sample:
         if self.arrival is not None and not self.arrival.query():
             self.arrival.synchronize()
         count = len(self.outputs)
-        parts = self.sums.cpu().double().split([HASH_BITS, count, count, *[count * VALUES] * 2])
-        bits, own_squares, squares, exact, decoded = parts
+        parts = self.sums.cpu().double().split([1, HASH_BITS, count, count, *[count * VALUES] * 2])
+        flags, bits, own_squares, squares, exact, decoded = parts
         if self.shard is None and (bits % self.ranks).any():
             return None
         constants = [
@@ -143,5 +146,10 @@ class Sample:
         units = scale.where(scale.isfinite(), math.nan).sqrt()[:, None]
         is_empty = (squares == 0) & exact.any(1)
         return Measurement(
-            exact / units, decoded.view_as(exact) / units, scale, resolution / scale, is_empty
+            exact / units,
+            decoded.view_as(exact) / units,
+            scale,
+            resolution / scale,
+            is_empty,
+            bool(flags),
         )

@@ -17,17 +17,22 @@ import torch
 import torch.distributed as dist
 
 from ..._base.audit.audit import Audit
-from ..._base.audit.levels import Levels, make_replicas_equal, optimizers
+from ..._base.audit.levels import Levels
+from ..._base.audit.optimizers import make_replicas_equal, optimizers
 from ..._base.audit.sampling import sum_with
 from ..._base.auto_compression import Choice
+from ..._base.compression_plan import BUCKET_MIB
 from ..._base.exchange import Exchange
 from ..._base.settings import for_library
 from ..distributed.context import Context
 from ..distributed.ddp import CPU_BUCKET_MIB
+from ..distributed.groups import ranks_per_node
 from . import device_exchange
+from .accumulation import Increments
 from .codecs import Tensors
 from .device_exchange import DeviceExchange
 from .library_exchange import LibraryExchange, exclusively
+from .memory import lack_of_gpu_memory
 from .own_codec import OwnCodec
 from .ranks import Ranks
 
@@ -36,6 +41,7 @@ SHARD_BUCKET_VALUES = 1 << 24  # bounds the temporary tensors of HSDP on a GPU
 # would.
 PATIENT = {"run.deadline_s": 1800}
 MEASURED_STEPS = 3
+REMEMBERED_STEPS = 20  # without accumulation, after which its memory is freed
 NO_SAVING = 0.9  # a compressor that sends this share of the bytes gets a warning
 COMPRESSIBLE = (torch.float32, torch.bfloat16, torch.float16)
 
@@ -66,7 +72,7 @@ class Average:
         if period or scatters:
             if "int2" in setting.normalised:
                 context.note_once("a rule's deltas and FSDP2's reduce-scatter take int4 for int2")
-            setting = setting.not_normalised()
+            setting = setting.not_normalised() if period else setting.without_rms()
         self.ranks = ranks = Ranks(process_group, [nodes[each] for each in members])
         settings = {**PATIENT, **for_library(context.options.settings)}
         self.group = context.groups.connect(members, settings, name="compression")
@@ -78,7 +84,7 @@ class Average:
         self.clock = self.choice.clock
         self.audit = Audit(self._sum, ranks.size, ranks.rank if scatters else None)
         self.levels = Levels(setting, self.choice, self.audit, context.findings, self._say, period)
-        self.levels.optimizers = set() if period else context.stored.optimizer_types
+        self.levels.optimizers = {} if period else context.stored.optimizer_kinds
         if setting.levels:
             name, limits = self.deciders.broadcast_object(context.stored.choice(self.key))
             if name in setting.levels:
@@ -88,6 +94,10 @@ class Average:
         self.awaits_state = context.stored.has_state and context.stored.optimizer is None
         self.is_restored = not context.stored.has_state
         self.exchange: LibraryExchange | DeviceExchange | None = None
+        self.squares: dict[str, Any] = {}  # the running RMS, between two exchanges
+        self.increments: Increments | None = None  # if the script accumulates without no_sync()
+        self.repeated = -REMEMBERED_STEPS  # the last optimizer step with several passes
+        self.last_step = -1  # that of the previous pass
         self.steps = 0  # of the current exchange
         self.sizes: dict[str, int] = {}  # the bytes of its tensors
         self.exact_bytes = 0  # the size of the reduce-scatters that would have done its work
@@ -136,7 +146,7 @@ class Average:
     def begin(self, tensors: Tensors) -> None:
         """Restarts the audit and the count of bytes, for these tensors with the current plan."""
         self.audit.restart(self.plan, tensors)
-        self.steps = 0
+        self.steps = self.measured_from = 0  # the latter is the end of the filling
         self._restart_count()
 
     def _restart_count(self) -> None:
@@ -149,29 +159,35 @@ class Average:
         they complete."""
         if any(each.state or each.compressor.states() for each in self._own_codecs()):
             self.context.note_once("the compressor begins anew whenever its tensors change or jump")
-        self._free()
+        self._free(keeps_rms=True)
+        squares, self.squares = self.squares, {}
         options = self.context.options
         gradients = {key: each for bucket in buckets for key, each in bucket.items()}
         first = next(iter(gradients.values()))
         self.begin(gradients)
         self.sizes = {name: each.nbytes for name, each in gradients.items()}
         if device_exchange.is_supported(self.plan, first.device, self.ranks.group):
-            self.exchange = DeviceExchange(self.plan, self.ranks, buckets)
+            self.exchange = DeviceExchange(self.plan, self.ranks, buckets, squares)
             self.context.has_device_exchange = True
             self._restore()
         else:
             settings = self.plan.settings_after(options.compression)
             if options.compression.exact_steps:
                 settings["compress.exact_steps"] = 0
-            if not (first.is_cuda or "exchange.bucket_mib" in options.settings):
-                settings["exchange.bucket_mib"] = CPU_BUCKET_MIB
+            if "exchange.bucket_mib" not in options.settings:
+                usual_mib = BUCKET_MIB if first.is_cuda else CPU_BUCKET_MIB
+                settings.update(self.plan.bucket_settings(gradients.values(), usual_mib))
             with exclusively(first.device):
                 exchange = Exchange(self, gradients, settings, self.group)
+                exchange.continue_from(squares)
             self.exchange = LibraryExchange(exchange, self.ranks.size)
         self._warn_about_route(self.exchange)
 
-    def _free(self) -> None:
+    def _free(self, keeps_rms: bool = False) -> None:
+        if not keeps_rms:
+            self.squares = {}
         if self.exchange is not None:
+            self.squares = self.exchange.running_squares() if keeps_rms else {}
             self.exchange.free()
         self.exchange = None
 
@@ -223,11 +239,17 @@ class Average:
         """Collective. Starts the buckets whose gradients are all there. If `complete`, it writes
         the averages into them."""
         assert self.exchange is not None
+        if self.increments is not None:
+            self.increments.subtract(gradients)
+            if complete:
+                self.increments.start()
         self.audit.before(gradients)
         with self.context.groups.own_traffic():
             self.exchange.send(gradients, complete)
         if complete:
             self.audit.after(gradients, 1 / self.ranks.size)
+            if self.increments is not None:
+                self.increments.add(gradients)
             self.exact_bytes += 2 * sum(self.sizes.values())
 
     def end_step(self, parameters: Tensors, gradients: Tensors) -> bool:
@@ -238,24 +260,53 @@ class Average:
             self.is_new = False
             self._release_abandoned()
         self.steps += 1
+        self._notice_accumulation()
         has_changed = self.levels.end_step(parameters, self._begins_step())
         if has_changed and self.audit.failure and gradients:
             make_replicas_equal(self.group, parameters, gradients, self.context.directory.step)
         if self.awaits_state:  # under join(), a rank may make no step
             self.awaits_state = not any(self.group.allgather_object(stored.optimizer is not None))
         if self.levels.setting.levels and not self.choice.is_off:
-            self.context.note_noise(self.choice.name.replace("int2", "int4"))
-            stored.keep_choice(self.key, self.choice.name, self.levels.limits)
+            stored.keep_choice(self.key, self.choice.name, self.levels.limits.coarsest)
         if not self.levels.is_captured:
             self._update()
+            self._provide_memory(parameters, is_new=not (before.label and self.exchange))
+        if not self.levels.feeds_optimizer:
+            self.context.note_noise(self.plan.name, of_deltas=True)
         if self.plan != before:
-            self._free()
+            self._free(keeps_rms=bool(self.plan.label))
             self.begin({})
-        elif self.steps == self.plan.fill_steps:
-            self._restart_count()
-        elif self.steps == self.plan.fill_steps + MEASURED_STEPS:
+        elif self.audit.steps <= self.audit.filled:
+            self.measured_from = self.steps
+            if self.audit.steps == self.audit.filled:
+                self._restart_count()
+        elif self.steps == self.measured_from + MEASURED_STEPS:
             self.report()
         return self.plan != before
+
+    def _notice_accumulation(self) -> None:
+        """Lets the audit tell all ranks whether an optimizer step takes several passes."""
+        step = self.context.directory.step
+        if step == self.last_step:
+            self.repeated = step
+        self.last_step = step
+        self.audit.flag = step - self.repeated < REMEMBERED_STEPS
+
+    def _provide_memory(self, parameters: Tensors, is_new: bool) -> None:
+        """Collective. Starts or ends the sending of increments. Stays exact if they, or the state
+        of an exchange that `is_new`, would not fit on a GPU."""
+        is_used = bool(self.plan.label) and not self.scatters
+        accumulates = is_used and self.levels.feeds_optimizer and self.audit.any_flag
+        begins = accumulates and self.increments is None
+        if is_used and (is_new or begins) and any(each.is_cuda for each in parameters.values()):
+            lack = lack_of_gpu_memory(self.plan, parameters, is_new, begins)
+            if reason := max(self.group.allgather_object(lack)):
+                self.levels.turn_off(reason)
+                self._update()
+        if not (accumulates and self.plan.label):
+            self.increments = None
+        elif begins:
+            self.increments = Increments(self._sum, self.ranks.size)
 
     def _begins_step(self) -> bool:
         """Collective. Returns whether this pass counts as one of compress.exact_steps. Accumulating
@@ -307,17 +358,17 @@ class Average:
         self.reported = share
         text = f"{self.plan.label} sends {100 * share:.3g} % of the bytes of "
         text += "FSDP's reduce-scatter" if self.scatters else "an uncompressed all-reduce"
-        if ranks.sent_off_node:
+        if len(ranks.stages) > 1 and ranks_per_node(ranks.hosts):  # a rank stands for its node
             share = ranks.sent_off_node / ranks.scatter_bytes(self.exact_bytes)[1]
             text += f", and {100 * share:.3g} % of the fewest that it sends out of a node"
-        if share >= NO_SAVING and not self.levels.limits:
+        if share >= NO_SAVING and self.audit.steps >= self.audit.filled and not self.plan.finer:
             text = (
                 f"warning: {text}, so it saves nothing; 1-D tensors and those below "
                 "compress.min_elements are never compressed, and a low-rank compressor needs "
                 "matrices that are much larger than its rank"
             )
-        elif self.steps < self.plan.fill_steps:
-            text += f", because its first {self.plan.fill_steps} steps send 8 bits"
+        elif self.audit.steps < self.audit.filled:
+            text += f", because its first {self.plan.fill_steps} steps send 16 bits"
         elif self.scatters:
             text += "; the all-gathers of the weights stay exact"
         self.context.directory.note(text)

@@ -18,7 +18,7 @@ from ..._base.compression_plan import FILL_STEPS
 from ..._base.stepping import is_capturing
 from . import kernels
 from .encoding import BLOCK, HALVES, Padded, Residual, State
-from .normalised import MEMORY_STEPS, Squares
+from .normalised import FILL_BITS, MEMORY_STEPS, Squares
 from .ranks import Ranks
 
 Tensors = Mapping[str, torch.Tensor]
@@ -97,13 +97,12 @@ class TwoShot(Codec):
         self.operations, self.notes = kernels.fastest(
             name, bool(settings.get("rotate")), self.empty.device
         )
-        self.stages = ranks.stages()
         # Tensors share no block, because their scales can differ by any factor.
         self.sizes = {key: size + -size % BLOCK for key, size in self.sizes.items()}
         values = sum(self.sizes.values())
         blocks = ranks.size * share_size(math.ceil(values / ranks.size)) // BLOCK
         self.sizes[next(reversed(self.sizes))] += blocks * BLOCK - values
-        self.states: list[State] = [None] * (1 + len(self.stages))  # per encoding
+        self.states: list[State] = [None] * (1 + len(ranks.stages))  # per encoding
         if not settings["feedback"]:
             return
         self.roles = torch.arange(2, device=self.empty.device)
@@ -112,16 +111,20 @@ class TwoShot(Codec):
         self.state = [rows, self.roles]
         kept, new = self.roles.split(1)
         self.states = [Residual(rows, kept, new)]
-        for peers in self.stages:
-            rows = rows.chunk(len(peers))[peers.index(ranks.rank)]
-            self.states.append(Residual(rows, new, new))
+        self.states += [Residual(each, new, new) for each in self._of_stages(rows)]
+
+    def _of_stages(self, rows: torch.Tensor) -> list[torch.Tensor]:
+        """Returns the rows of the blocks that this rank sums in each stage."""
+        chunks = rows.unflatten(0, (self.ranks.size, -1))
+        kept = (stage.chunks for stage in self.ranks.stages)
+        return [chunks[each.start : each.stop].flatten(0, 1) for each in kept]
 
     def _average(self, values: Padded) -> torch.Tensor:
         payload = self.operations.encode(values, self.states[0])
-        for peers, state in zip(self.stages, self.states[1:]):
-            divisor = self.ranks.size if peers is self.stages[-1] else 1
-            received = self.ranks.all_to_all(payload, peers)
-            payload = self.operations.encode_sum(received, len(peers), divisor, state)
+        for stage, state in zip(self.ranks.stages, self.states[1:]):
+            divisor = self.ranks.size if stage is self.ranks.stages[-1] else 1
+            received = self.ranks.all_to_all(payload, stage)
+            payload = self.operations.encode_sum(received, len(stage.sources), divisor, state)
         payload = self.ranks.all_gather(payload)
         self.operations.decode(payload, 1, values, self.states[0])
         return self.operations.extents(payload)
@@ -137,19 +140,34 @@ class Normalised(TwoShot):
     def __init__(self, ranks: Ranks, tensors: Tensors, bits: int) -> None:
         super().__init__(ranks, tensors, "int4", {"rotate": True, "feedback": False})
         self.bits, self.age = bits, 0
-        blocks = sum(self.sizes.values()) // BLOCK
-        self.squares = [self.empty.new_zeros(blocks, BLOCK, dtype=torch.int16)]  # per encoding
-        for peers in self.stages:
-            self.squares.append(self.squares[-1].chunk(len(peers))[peers.index(ranks.rank)])
+        self.squares = self.empty.new_zeros(sum(self.sizes.values()), dtype=torch.int16)
+
+    def running_squares(self) -> dict[str, tuple[torch.Tensor, int]]:
+        """Returns a view of each tensor's mean squares, and their age."""
+        parts = self.squares.split([*self.sizes.values()])
+        pairs = zip(self.shapes.items(), parts)
+        return {name: (part[: shape.numel()], self.age) for (name, shape), part in pairs}
+
+    def continue_from(self, earlier: Mapping[str, tuple[torch.Tensor, int]]) -> None:
+        """Takes over the running_squares() of other codecs, if they cover all tensors."""
+        if self.sizes.keys() <= earlier.keys():
+            for name, (own, _) in self.running_squares().items():
+                own.copy_(earlier[name][0])
+            self.age = min(earlier[name][1] for name in self.sizes)
 
     def _average(self, values: Padded) -> torch.Tensor:
         # A CUDA graph would repeat the filling for ever.
         age = MEMORY_STEPS if is_capturing() else self.age
         self.age = min(age + 1, MEMORY_STEPS)
-        bits = [8 if age < FILL_STEPS else self.bits] * len(self.squares)
-        if len(self.stages) > 1:  # the first one stays within a node
-            bits[0] = max(bits[0], 4)
-        self.states = [Squares(*each, age) for each in zip(self.squares, bits)]
+        rows = self.squares.view(-1, BLOCK)
+        state = Squares(rows, FILL_BITS if age < FILL_STEPS else self.bits, age)
+        if self.ranks.size == 2:  # as many bytes as in two shots, but one round and one rounding
+            payloads = self.ranks.all_gather(self.operations.encode(values, state, 2))
+            self.operations.decode(payloads, 2, values, state)
+            return self.operations.extents(payloads)
+        stays_in_node = len(self.ranks.stages) > 1
+        self.states = [state._replace(bits=max(state.bits, 4)) if stays_in_node else state]
+        self.states += [state._replace(rows=each) for each in self._of_stages(rows)]
         return super()._average(values)
 
 

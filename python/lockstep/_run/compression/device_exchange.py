@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -17,7 +17,7 @@ import torch.distributed as dist
 
 from ..._base import torch_private
 from ..._base.compression_plan import CompressionPlan
-from .codecs import Tensors, TwoShot, make_codec
+from .codecs import Normalised, Tensors, TwoShot, make_codec
 from .own_codec import OwnCodec
 from .ranks import Ranks
 
@@ -45,23 +45,31 @@ def _divide(
 ) -> Iterator[tuple[str, Tensors]]:
     """Yields each compressor with the gradients of one data type that it sends together."""
     groups: dict[tuple[str, torch.dtype], dict[str, torch.Tensor]] = {}
+    fewest = plan.part_values(each for bucket in buckets for each in bucket.values())
+    fewest = max(fewest, SHARE_VALUES * ranks if ranks > FEW_RANKS else 0)
     for bucket in buckets:
         for name, each in bucket.items():
             groups.setdefault((plan.compressor_of(name, each), each.dtype), {})[name] = each
         for (compressor, dtype), tensors in list(groups.items()):
-            fewest = SHARE_VALUES * ranks if ranks > FEW_RANKS else 0
-            fewest = EXACT_VALUES if compressor == "none" else fewest
-            if bucket is buckets[-1] or sum(map(torch.numel, tensors.values())) >= fewest:
+            wanted = max(fewest, EXACT_VALUES) if compressor == "none" else fewest
+            if bucket is buckets[-1] or sum(map(torch.numel, tensors.values())) >= wanted:
                 yield compressor, groups.pop((compressor, dtype))
 
 
 class DeviceExchange:
     """Averages the gradients of a model in compressed parts, on their own device.
 
-    `buckets` are in the order in which the backward pass completes them.
+    `buckets` are in the order in which the backward pass completes them. `earlier` is what
+    running_squares() of the previous exchange has returned.
     """
 
-    def __init__(self, plan: CompressionPlan, ranks: Ranks, buckets: Sequence[Tensors]) -> None:
+    def __init__(
+        self,
+        plan: CompressionPlan,
+        ranks: Ranks,
+        buckets: Sequence[Tensors],
+        earlier: Mapping[str, Any] | None = None,
+    ) -> None:
         self.overlap = plan.overlap
         device = next(iter(buckets[0].values())).device
         self.stream = torch.cuda.Stream(device, priority=-1) if device.type == "cuda" else None
@@ -75,6 +83,9 @@ class DeviceExchange:
                 else make_codec(name, plan.on_device[name], ranks, each)
                 for name, each in _divide(plan, buckets, ranks.size)
             ]
+            self.normalised = [each for each in self.parts if isinstance(each, Normalised)]
+            for part in self.normalised:
+                part.continue_from(earlier or {})
         self.has_state = any(part.state for part in self.parts)
         self.notes = {note for part in self.parts for note in part.notes}
 
@@ -122,5 +133,13 @@ class DeviceExchange:
         """Returns whether a part is sent by other collectives than all-reduces."""
         return any(isinstance(part, TwoShot) for part in self.parts)
 
+    def running_squares(self) -> dict[str, Any]:
+        """Returns the mean squares of the normalised format, for the next exchange."""
+        if self.stream is not None:  # that exchange has another stream
+            self.stream.synchronize()
+        return {
+            key: each for part in self.normalised for key, each in part.running_squares().items()
+        }
+
     def free(self) -> None:
-        self.parts = []
+        self.parts, self.normalised = [], []

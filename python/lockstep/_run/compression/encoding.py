@@ -85,19 +85,19 @@ class Operations:
         """Returns the format in which this format's rounding errors are stored."""
         return Operations("bf16" if self.half else "int8")
 
-    def encode(self, values: Padded, state: State) -> Tensor:
-        """Returns the payload of the rotated values, and updates a residual."""
+    def encode(self, values: Padded, state: State, divisor: int = 1) -> Tensor:
+        """Returns the payload of the rotated values / `divisor`, and updates a residual."""
         blocks = values.flat().float().view(-1, BLOCK)
         if isinstance(state, Squares):
-            return normalised.encode(blocks, state)
+            return normalised.encode(blocks.mul_(1 / divisor), state)
         if self.rotates:
             blocks = (blocks @ rotation(blocks.device)).div_(SIDE)
-        return self._feed_back(blocks, 1, state)
+        return self._feed_back(blocks, divisor, state)
 
     def encode_sum(self, rows: Tensor, copies: int, divisor: int, state: State) -> Tensor:
         """Returns the payload of the sum of `copies` payloads / `divisor`; updates a residual."""
         if isinstance(state, Squares):
-            blocks = normalised.decode(rows, state).mul_(1 / divisor)
+            blocks = normalised.decode(rows, copies, state).mul_(1 / divisor)
             return normalised.encode(blocks, state)
         return self._feed_back(self._blocks(rows, copies), divisor, state)
 
@@ -105,7 +105,7 @@ class Operations:
         """Writes the sum of `copies` payloads, rotated back, into `values`, and updates mean
         squares. One payload gives the same bits on every device."""
         if isinstance(state, Squares):
-            blocks = normalised.decode(received, state)
+            blocks = normalised.decode(received, copies, state)
             normalised.update(blocks, state)
             return values.assign(blocks.view(-1))
         # Adding zero turns -0 into +0, so that no implementation differs in that bit.

@@ -20,7 +20,7 @@ from torch import Tensor
 
 from ..._base import torch_private
 from .encoding import BLOCK, Operations, Padded, Residual, State
-from .normalised import Squares
+from .normalised import FILL_BITS, Squares
 from .rotation import SIDE
 
 SOURCE = "comm/compress/cuda/script_kernels.cuh"
@@ -121,10 +121,10 @@ class Kernels(Operations):
         self.device = device
         self.kernels = _load(device)
 
-    def encode(self, values: Padded, state: State) -> Tensor:
+    def encode(self, values: Padded, state: State, divisor: int = 1) -> Tensor:
         if not (pieces := _pieces(values)):
-            return self.encode(Padded([values.flat().float()], [sum(values.sizes)]), state)
-        return self._encode(sum(values.sizes) // BLOCK, 1, state, None, [0, *pieces])
+            return self.encode(Padded([values.flat().float()], [sum(values.sizes)]), state, divisor)
+        return self._encode(sum(values.sizes) // BLOCK, divisor, state, None, [0, *pieces])
 
     def encode_sum(self, rows: Tensor, copies: int, divisor: int, state: State) -> Tensor:
         return self._encode(len(rows) // copies, divisor, state, rows, [copies])
@@ -158,10 +158,8 @@ class Kernels(Operations):
         residual = [each.data_ptr() for each in state] if isinstance(state, Residual) else [0] * 3
         squares = [0] * 4
         if isinstance(state, Squares):
-            name, squares = (
-                f"{name}_normalised",
-                [state.rows.data_ptr(), state.bits, bits, state.age],
-            )
+            name, kept = f"{name}_normalised", 0 if state.rows is None else state.rows.data_ptr()
+            squares = [kept, state.bits, bits, state.age]
         fields = [
             blocks,
             self.levels,
@@ -193,7 +191,7 @@ def _sample_results(operations: Operations, device: torch.device) -> Tensor:
         results += [each.view(torch.int8).view(-1) for each in (payload, mean, rows, sample)]
     squares = torch.zeros(6, BLOCK, dtype=torch.int16, device=device)
     values = Padded([sample[:300].float(), sample[300:].float()], values.sizes)
-    for bits, age in (8, 0), (2, 20):
+    for bits, age in (FILL_BITS, 0), (2, 20), (4, 21):
         payload = operations.encode(values, Squares(squares, bits, age))
         operations.decode(payload, 1, values, Squares(squares, bits, age))
     results += [each.view(torch.int8).view(-1) for each in (payload, squares, *values.tensors)]

@@ -73,5 +73,8 @@ class LibraryExchange:
         self.exchange.wait_for_readers()
         return self.exchange.bytes_sent()
 
+    def running_squares(self) -> dict[str, torch.Tensor]:
+        return self.exchange.running_squares()
+
     def free(self) -> None:
         self.exchange.free()

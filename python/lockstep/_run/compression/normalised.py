@@ -14,22 +14,25 @@ import torch
 from torch import Tensor
 
 from ..._base.compression_plan import FILL_STEPS
-from .rotation import SIDE, rotate, rotation
+from .rotation import SIDE, random_bits, rotate, rotation
 
-MEMORY_STEPS = 50
-LEAST_SQUARE, LEAST_EXTENT = 0x3180, 1e-30
+MEMORY_STEPS, FILL_BITS, MANY_ZEROS = 50, 16, 8
+LEAST_SQUARE, LEAST_EXTENT = 0x2180, 1e-30
+UNIT_SCALE, INFINITE_SCALE, PLAIN_BLOCK = 0x3F80, 0x7F80, -0x8000
 LEVELS_PER_UNIT = {2: 16.4, 4: 48.7, 8: 530.0}
 
 
 class Squares(NamedTuple):
     """The running mean squares of some blocks in one exchange."""
 
-    rows: Tensor  # int16, the upper halves of floats
+    rows: Tensor | None  # int16, the upper halves of floats; without them, all units are 1
     bits: int  # of the payload to encode
-    age: int  # the earlier exchanges, up to MEMORY_STEPS
+    age: int = 0  # the earlier exchanges, up to MEMORY_STEPS
 
-    def units(self) -> Tensor:
-        return ((self.rows.clamp(min=LEAST_SQUARE) >> 1) + 0x1FC0).view(torch.bfloat16).float()
+    def units(self, blocks: Tensor) -> Tensor:
+        if self.rows is None:
+            return blocks.new_ones(1, blocks.shape[-1])
+        return ((self.rows >> 1) + 0x1FC0).where(self.rows != 0, 0).view(torch.bfloat16).float()
 
 
 def _upper_halves(values: Tensor) -> Tensor:
@@ -55,41 +58,75 @@ def _shifts(bits: int, device: torch.device) -> Tensor:
     return torch.arange(0, 16, bits, dtype=torch.int16, device=device)[:, None]
 
 
-def encode(blocks: Tensor, squares: Squares) -> Tensor:
-    """Returns the payload of fp32 blocks."""
-    (values, extents, is_usable), units, bits = _shrunk(blocks), squares.units(), squares.bits
-    quotients = values / units
-    sums = [_total(each * each) for each in (values, units, quotients)]
-    fits = sums[2] * sums[1] <= sums[0] * (64 << 3 * bits // 2)
-    total, rotated = sums[2].where(fits, sums[0]), rotate(quotients.where(fits, values))
+def _plain(blocks: Tensor, extents: Tensor, is_usable: Tensor, bits: int) -> tuple[Tensor, Tensor]:
+    """Returns the levels and the scales of blocks that are neither divided nor rotated."""
+    top = 2 ** (bits - 1) - 1
+    steps = extents / torch.full_like(extents, top)  # a GPU would multiply by 1 / top
+    scales = ((steps.view(torch.int32) + 0xFFFF) >> 16).short()
+    if bits == FILL_BITS:
+        scales.fill_(UNIT_SCALE)
+    scales = scales.where(is_usable, (~extents.isfinite()).short() * INFINITE_SCALE)
+    scaled = blocks * scales.view(torch.bfloat16).float().reciprocal().where(is_usable, 0)
+    if bits == FILL_BITS:
+        return _upper_halves(scaled), scales | PLAIN_BLOCK
+    noise = (random_bits(scaled.view(torch.int32)) >> 8 & 0xFFFFFF).float().mul_(2**-24)
+    codes = noise.add_(scaled.abs()).clamp_(max=top).floor_().copysign_(scaled)
+    return codes.short() + top, scales | PLAIN_BLOCK
+
+
+def _rotated(values: Tensor, extents: Tensor, squares: Squares) -> tuple[Tensor, Tensor, Tensor]:
+    """Returns the levels and the scales of shrunk blocks, and whether the units fit them."""
+    units, bits = squares.units(values), squares.bits
+    quotients = values / units.where(units > 0, 1)
+    zero = MANY_ZEROS if squares.rows is None else 1
+    surprises = torch.where(units > 0, (values == 0) * zero, (values != 0) * MANY_ZEROS)
+    of_values, of_units, total = (_total(each * each) for each in (values, units, quotients))
+    is_precise = total * of_units < of_values * (16 * 256)
+    fits = is_precise & (surprises.sum(1, keepdim=True) < MANY_ZEROS)
+    rotated = rotate(quotients)
     roots = ((total.view(torch.int32) >> 1) + 0x1FC00000).view(torch.float32)
     inverses = torch.full_like(roots, LEVELS_PER_UNIT[bits]) / roots
     levels = (rotated * inverses + 2 ** (bits - 1)).clamp_(0, 2**bits - 1).short()
     products = _total(rotated * (2 * levels + 1 - 2**bits))
-    scales = _upper_halves(total / products * extents) | (~fits).short() << 15
-    scales = scales.where(is_usable, (~extents.isfinite()).short() * 0x7F80)
+    return levels, _upper_halves(total / products * extents), fits
+
+
+def encode(blocks: Tensor, squares: Squares) -> Tensor:
+    """Returns the payload of fp32 blocks."""
+    (values, extents, is_usable), bits = _shrunk(blocks), squares.bits
+    levels, scales = _plain(blocks, extents, is_usable, bits)
+    if bits != FILL_BITS:
+        rotated_levels, rotated_scales, fits = _rotated(values, extents, squares)
+        levels, scales = rotated_levels.where(fits, levels), rotated_scales.where(fits, scales)
     words = levels.view(len(blocks), bits, -1, SIDE) << _shifts(bits, blocks.device)
     return torch.cat([words.sum(2, dtype=torch.int16).flatten(1), scales], 1).view(torch.int8)
 
 
-def decode(payloads: Tensor, squares: Squares) -> Tensor:
+def decode(payloads: Tensor, copies: int, squares: Squares) -> Tensor:
     """Returns the fp32 blocks of the sum of the payloads. The rotation of codes is exact."""
-    rows = payloads.view(torch.int16).unflatten(0, (-1, len(squares.rows)))
-    scales, bits = rows[..., -1:], rows.shape[2] // SIDE
-    levels = (
-        rows[..., :-1].unflatten(2, (bits, 1, SIDE)) >> _shifts(bits, rows.device) & 2**bits - 1
-    )
-    codes = (2 * levels + 1 - 2**bits).flatten(2).float() @ rotation(rows.device).T
-    blocks = codes.div_(SIDE).mul_((scales & 0x7FFF).view(torch.bfloat16))
-    blocks.mul_(squares.units().where(scales >= 0, 1))
+    rows = payloads.view(torch.int16).unflatten(0, (copies, -1))
+    words, scales, bits = rows[..., :-1], rows[..., -1:], rows.shape[2] // SIDE
+    factors = (scales & 0x7FFF).view(torch.bfloat16).float()
+    if bits == FILL_BITS:
+        blocks = words.view(torch.bfloat16) * factors
+    else:
+        levels = words.unflatten(2, (bits, 1, SIDE)) >> _shifts(bits, rows.device) & 2**bits - 1
+        codes = (2 * levels + 1 - 2**bits).flatten(2).float()
+        rotated = (codes @ rotation(rows.device).T).div_(SIDE).mul_(factors)
+        plain = codes.add_(1).div_(2).mul_(factors)
+        blocks = rotated.mul_(squares.units(rotated)).where(scales >= 0, plain)
     total: Tensor = functools.reduce(torch.add, blocks.unbind())
     return total.add_(0.0)  # which turns -0 into +0
 
 
 def update(blocks: Tensor, squares: Squares) -> None:
     """Adds the decoded blocks to their mean squares."""
+    if (rows := squares.rows) is None:
+        return
     values, _, is_usable = _shrunk(blocks)
-    old = squares.rows.clamp(min=LEAST_SQUARE).view(torch.bfloat16).float()
-    new = values.square_().minimum(old * (2**28 if squares.age < FILL_STEPS else 16))
+    old = rows.view(torch.bfloat16).float()
+    most = (16 * old).where((rows != 0) & (squares.age >= FILL_STEPS), 1)
+    new = values.square().minimum(most)
     new.sub_(old).mul_(1 / min(squares.age + 1, MEMORY_STEPS)).add_(old)
-    squares.rows.copy_(_upper_halves(new).where(is_usable, squares.rows))
+    is_changed = is_usable & ((rows != 0) | (values != 0))
+    rows.copy_(_upper_halves(new).clamp_(min=LEAST_SQUARE).where(is_changed, rows))

@@ -44,10 +44,7 @@ class OwnCodec(Codec):
         sizes = ranks.all_gather(torch.tensor([[len(mine)]], device=mine.device)).view(-1).tolist()
         padded = torch.nn.functional.pad(mine, (0, max(*sizes, 1) - len(mine)))
         rows = ranks.all_gather(padded[None]).to(self.empty.device)
-        nodes = ranks.size // ranks.per_node
-        places = (
-            rank % ranks.per_node * nodes + rank // ranks.per_node for rank in range(ranks.size)
-        )
+        places = sorted(range(ranks.size), key=ranks.owners.__getitem__)
         return [rows[place, : sizes[place]] for place in places]
 
     def _collectives(self) -> int:

@@ -1,23 +1,52 @@
 """The collectives of an exchange on a process group, which count the bytes that they send.
 
-With several ranks on each of several nodes, data moves in two *stages*: within a node, and between
-the ranks with the same local rank. Each value then crosses the link of a node only once.
+An exchange cuts its values into one *chunk* per rank. If some of several nodes have several ranks,
+data moves in two *stages*: each node sums all chunks, and sends each sum to the chunk's owner. Each
+value then crosses the link of a node only once, also if the nodes are unequal.
 """
 
 from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
 
-from ..distributed.groups import ranks_per_node
-
 # Without peer access, NCCL gives each direction between two GPUs two channels of 9.2 MiB.
 SHARED_MIB_PER_PAIR = 18.4
+
+
+class Stage(NamedTuple):
+    """One all-to-all, as a rank sees it."""
+
+    targets: Mapping[int, int]  # the ranks that get this rank's chunks, in order, and how many
+    sources: Sequence[int]  # the ranks whose parts of `chunks` it receives
+    chunks: range
+
+
+def plan_stages(hosts: Sequence[str], rank: int) -> tuple[list[int], list[Stage]]:
+    """Returns the owner of each chunk, and the stages of `rank`."""
+    size, everyone = len(hosts), range(len(hosts))
+    nodes: dict[str, list[int]] = {}
+    for each, host in enumerate(hosts):
+        nodes.setdefault(host, []).append(each)
+    if len(nodes) in (1, size):
+        return [*everyone], [Stage(dict.fromkeys(everyone, 1), everyone, range(rank, rank + 1))]
+    summed = {  # the chunks that each rank sums for its node
+        each: range(index * size // len(ranks), (index + 1) * size // len(ranks))
+        for ranks in nodes.values()
+        for index, each in enumerate(ranks)
+    }
+    # In this order, the ranks of equal nodes own one of the chunks that they sum.
+    owners = sorted(summed, key=lambda each: summed[each].start + summed[each].stop)
+    own, neighbours = owners.index(rank), nodes[hosts[rank]]
+    within = Stage({each: len(summed[each]) for each in neighbours}, neighbours, summed[rank])
+    sources = [each for each in everyone if own in summed[each]]
+    between = Stage({owners[each]: 1 for each in summed[rank]}, sources, range(own, own + 1))
+    return owners, [within, between]
 
 
 class Ranks:
@@ -25,25 +54,17 @@ class Ranks:
 
     def __init__(self, group: Any, hosts: Sequence[str]) -> None:
         self.group, self.rank, self.size = group, dist.get_rank(group), len(hosts)
+        self.hosts, self.nodes = hosts, len(set(hosts))
         self.neighbours = hosts.count(hosts[self.rank])  # the ranks on this node
-        per_node = ranks_per_node(hosts)
-        # This is `size`, unless the ranks fill several nodes equally and in order.
-        self.per_node = per_node if per_node > 1 else self.size
-        self.sent = self.sent_off_node = 0.0  # bytes; the latter only with two stages
+        self.owners, self.stages = plan_stages(hosts, self.rank)
+        self.sent = self.sent_off_node = 0.0  # bytes
         self.is_counted = True  # false if an own compressor runs collectives itself
-        self.connected: set[range] = set()
-
-    def stages(self) -> list[range]:
-        """Returns the peers of each stage: those on this node, then those of this local rank."""
-        local_rank = self.rank % self.per_node
-        first = self.rank - local_rank
-        stages = range(first, first + self.per_node), range(local_rank, self.size, self.per_node)
-        return [peers for peers in stages if len(peers) > 1]
+        self.connected: set[tuple[int, ...]] = set()
 
     def scatter_bytes(self, size: int) -> tuple[float, float]:
         """Returns the fewest bytes that a rank sends in an exact reduce-scatter of `size` bytes,
         and the fewest that leave its node. An all-reduce sends twice as many."""
-        return size * (self.size - 1) / self.size, size * (1 / self.per_node - 1 / self.size)
+        return size * (1 - 1 / self.size), size * (1 - 1 / self.nodes) / self.neighbours
 
     def _count(self, sent: float, off_node: float) -> None:
         self.sent += sent
@@ -63,15 +84,20 @@ class Ranks:
         exact = getattr(dist, "reduce_scatter_single", None) or dist.reduce_scatter_tensor
         exact(part, whole, op, self.group)
 
-    def all_to_all(self, rows: torch.Tensor, peers: range) -> torch.Tensor:
-        """Sends an equal share of the rows to each peer, and returns the received rows."""
-        return self._exchange(rows.unflatten(0, (len(peers), -1)), peers)
+    def all_to_all(self, rows: torch.Tensor, stage: Stage) -> torch.Tensor:
+        """Sends each target its chunks of the rows, and returns the rows of all sources."""
+        chunk = len(rows) // sum(stage.targets.values())
+        shares = rows.split([count * chunk for count in stage.targets.values()])
+        expected = dict.fromkeys(stage.sources, len(stage.chunks) * chunk)
+        return self._exchange(dict(zip(stage.targets, shares)), expected, rows)
 
     def all_gather(self, rows: torch.Tensor) -> torch.Tensor:
-        """Returns the rows of all ranks in the order of stages(): by local rank, then by node."""
-        if self.per_node < self.size:
-            for peers in reversed(self.stages()):
-                rows = self._exchange(rows.expand(len(peers), *rows.shape), peers)
+        """Returns the rows of all ranks, in the order of `owners`."""
+        if self.nodes > 1 and self.size > 2:  # each hop of a ring would add the link's latency
+            for stage in reversed(self.stages):
+                chunk = len(rows) // len(stage.chunks)
+                expected = {peer: count * chunk for peer, count in stage.targets.items()}
+                rows = self._exchange(dict.fromkeys(stage.sources, rows), expected)
             return rows
         self._count((self.size - 1) * rows.nbytes, 0)
         gathered = rows.new_empty(self.size * len(rows), rows.shape[1])
@@ -80,35 +106,56 @@ class Ranks:
         )
         return gathered
 
-    def _exchange(self, shares: torch.Tensor, peers: range) -> torch.Tensor:
-        """Sends shares[i] to peers[i], and returns the concatenated rows that the peers send."""
+    def _exchange(
+        self,
+        shares: Mapping[int, torch.Tensor],
+        expected: Mapping[int, int],
+        joined: torch.Tensor | None = None,
+    ) -> torch.Tensor:
+        """Sends each share to its rank, and returns the `expected` numbers of rows of other ranks,
+        in that order. `joined` is the concatenation of the shares, if the caller has it."""
+        peers = tuple(sorted({*shares, *expected}))
         if peers not in self.connected:  # NCCL allocates its buffers outside PyTorch's cache
             self.connected.add(peers)
             torch.cuda.empty_cache()
-        sent = (len(peers) - 1) * shares[0].nbytes
-        self._count(sent, sent if peers.step > 1 else 0)
-        received = shares.new_empty(shares.shape)
-        is_everyone = len(peers) == self.size
-        if is_everyone or not shares.is_cuda:
-            splits = None if is_everyone else [int(rank in peers) for rank in range(self.size)]
-            self._run(dist.all_to_all_single, received, shares.contiguous(), splits, splits)
-            return received.flatten(0, 1)
-        # With splits of zero, NCCL would still connect to all other ranks, and wait for them.
+        for peer, share in shares.items():
+            is_remote = self.hosts[peer] != self.hosts[self.rank]
+            self._count(share.nbytes if peer != self.rank else 0, share.nbytes if is_remote else 0)
+        first = next(iter(shares.values()))
+        received = first.new_empty(sum(expected.values()), first.shape[1])
+        if len(self.stages) == 1:
+            sent = torch.cat([*shares.values()]) if joined is None else joined
+            self._run(dist.all_to_all_single, received, sent)
+            return received
+        places = dict(zip(expected, received.split([*expected.values()])))
+        if first.is_cuda:  # with splits of zero, NCCL would still connect to all ranks, and wait
+            self._send_and_receive(peers, shares, places)
+            return received
+        sent_parts = [shares.get(peer, first[:0]) for peer in range(self.size)]
+        splits = [expected.get(peer, 0) for peer in range(self.size)]
+        sizes = splits, list(map(len, sent_parts))
+        self._run(dist.all_to_all_single, received, torch.cat(sent_parts), *sizes)
+        parts = received.split(splits)
+        return torch.cat([parts[peer] for peer in expected])
+
+    def _send_and_receive(
+        self,
+        peers: Sequence[int],
+        shares: Mapping[int, torch.Tensor],
+        places: Mapping[int, torch.Tensor],
+    ) -> None:
         transfers: list[dist.P2POp] = []
-        for peer, share, place in zip(peers, shares, received):
+        for peer in peers:
             if peer == self.rank:
-                place.copy_(share)
+                places[peer].copy_(shares[peer])
                 continue
             address = dist.get_global_rank(self.group, peer), self.group
-            pair = [
-                dist.P2POp(dist.isend, share, *address),
-                dist.P2POp(dist.irecv, place, *address),
-            ]
+            ways = (dist.isend, shares), (dist.irecv, places)
+            pair = [dist.P2POp(way, each[peer], *address) for way, each in ways if peer in each]
             # Under TORCH_DISTRIBUTED_DEBUG=DETAIL, PyTorch before 2.11 runs these one by one.
             transfers += pair if self.rank < peer else reversed(pair)
-        for work in dist.batch_isend_irecv(transfers):
+        for work in dist.batch_isend_irecv(transfers) if transfers else ():
             work.wait()
-        return received.flatten(0, 1)
 
     def lack_of_shared_memory(self) -> str:
         """Returns why NCCL may be unable to connect all GPUs of this node, or an empty string."""
@@ -118,8 +165,7 @@ class Ranks:
         own, gpus = torch.cuda.current_device(), min(self.neighbours, torch.cuda.device_count())
         needed_mib = SHARED_MIB_PER_PAIR * self.neighbours * (self.neighbours - 1)
         free_mib = shutil.disk_usage("/dev/shm").free >> 20 if os.path.isdir("/dev/shm") else 0
-        # A ring of up to three GPUs already connects all pairs.
-        if self.neighbours <= 3 or free_mib >= needed_mib:
+        if free_mib >= needed_mib:
             return ""
         has_peers = all(
             torch.cuda.can_device_access_peer(own, each) for each in range(gpus) if each != own

@@ -21,12 +21,18 @@ from ..distributed.context import Context
 from . import kernels
 from .average import Average
 from .codecs import share_size
-from .encoding import BLOCK, Operations, Padded
+from .encoding import BLOCK, Operations, Padded, State
+from .normalised import Squares
 from .ranks import Ranks
 
 
 def reduce_scatter(
-    operations: Operations, ranks: Ranks, inputs: list[Tensor], outputs: list[Tensor], factor: float
+    operations: Operations,
+    state: State,
+    ranks: Ranks,
+    inputs: list[Tensor],
+    outputs: list[Tensor],
+    factor: float,
 ) -> None:
     """Collective. Writes `factor` times the sum of this rank's row of each input to its output."""
     sizes = [len(each) + -len(each) % BLOCK for each in outputs]
@@ -36,21 +42,23 @@ def reduce_scatter(
     columns: list[Tensor] = []
     for each, padded in zip(inputs, sizes):
         columns += each, zeros[:, : padded - each.shape[1]]
-    # The stages deliver the rows by local rank, and then by node.
-    by_node = [each.unflatten(0, (-1, ranks.per_node)).transpose(0, 1) for each in columns]
-    payload = operations.encode(Padded([torch.cat(by_node, 2)], [ranks.size * size]), None)
-    *earlier, last = ranks.stages()
-    for peers in earlier:
-        payload = operations.encode_sum(ranks.all_to_all(payload, peers), len(peers), 1, None)
-    total = payload.new_empty(size, dtype=torch.float32)
-    operations.decode(ranks.all_to_all(payload, last), len(last), Padded([total], [size]))
+    rows = torch.cat(columns, 1)
+    if len(ranks.stages) > 1:
+        rows = torch.stack([rows[owner] for owner in ranks.owners])
+    payload = operations.encode(Padded([rows], [ranks.size * size]), state)
+    *earlier, last = ranks.stages
+    for stage in earlier:
+        received = ranks.all_to_all(payload, stage)
+        payload = operations.encode_sum(received, len(stage.sources), 1, state)
+    total, received = payload.new_empty(size, dtype=torch.float32), ranks.all_to_all(payload, last)
+    operations.decode(received, len(last.sources), Padded([total], [size]), state)
     Padded(outputs, sizes).assign(total.mul_(factor))
 
 
 class ReduceScatter:
     """Takes the place of FSDP's reduce-scatter in one process group.
 
-    It has no error feedback, because the residuals would be as large as the unsharded model.
+    It has no error feedback and no running RMS, which would be as large as the unsharded model.
     """
 
     def __init__(self, context: Context, group: Any, model: list[int]) -> None:
@@ -98,7 +106,7 @@ class ReduceScatter:
         groups = collections.defaultdict(list)
         for name, record, size in zip(names, records, sizes):
             if name not in audit.compressors:
-                audit.compressors[name] = plan.compressor_of(name, private.fsdp_parameter(record))
+                audit.include(name, private.fsdp_parameter(record))
             if size:
                 groups[audit.compressors[name]].append(name)
             else:
@@ -118,7 +126,9 @@ class ReduceScatter:
             operations, notes = kernels.fastest(compressor, rotates, whole.device)
             for text in notes:
                 self.context.note_once(text)
-            reduce_scatter(operations, ranks, sent, results, factor)
+            is_normalised = compressor in plan.normalised
+            state = Squares(None, int(compressor.removeprefix("int"))) if is_normalised else None
+            reduce_scatter(operations, state, ranks, sent, results, factor)
         audit.after(outputs, factor)
         self.stream = torch.cuda.current_stream(whole.device) if whole.is_cuda else None
 

@@ -11,16 +11,22 @@ SIDE = 16  # the rotation treats a block as a square
 BLOCK = SIDE * SIDE
 
 
+def random_bits(keys: Tensor) -> Tensor:
+    """Returns random_bits() of comm/compress/codes.h for each place of a block, with int32 keys."""
+    places = torch.arange(BLOCK, dtype=torch.int32, device=keys.device)
+    bits = places * (0x9E3779B9 - 2**32) ^ keys
+    bits = (bits ^ bits >> 16 & 0xFFFF) * 0x7FEB352D
+    bits = (bits ^ bits >> 15 & 0x1FFFF) * (0x846CA68B - 2**32)
+    return bits ^ bits >> 16 & 0xFFFF
+
+
 @functools.lru_cache(maxsize=None)
 def _factors_and_turns(device: torch.device) -> tuple[Tensor, Tensor]:
-    factors, turns = [], []
-    for place in range(BLOCK):  # with_random_sign() of comm/compress/codes.h
-        bits = (place * 0x9E3779B9 ^ 0x5BD1E995) % 2**32
-        bits = (bits ^ bits >> 16) * 0x7FEB352D % 2**32
-        bits = (bits ^ bits >> 15) * 0x846CA68B % 2**32
-        factors.append((-1 if bits >> 31 else 1) / SIDE)
-        turns.append(place - place % SIDE + (place + place // SIDE) % SIDE)
-    return torch.tensor(factors, dtype=torch.float32, device=device), torch.tensor(turns).to(device)
+    """Returns each value's random sign / SIDE, and the indices that turn row r by r columns."""
+    is_negative = random_bits(torch.tensor(0x5BD1E995, dtype=torch.int32, device="cpu")) < 0
+    places = torch.arange(BLOCK, device="cpu")
+    turns = places - places % SIDE + (places + places // SIDE) % SIDE
+    return (1 - 2 * is_negative.float()).div_(SIDE).to(device), turns.to(device)
 
 
 def _transform_columns(blocks: Tensor) -> Tensor:

@@ -12,6 +12,7 @@ import contextlib
 import functools
 import json
 import pickle
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -19,10 +20,11 @@ from torch import load as unpatched_load, save as unpatched_save
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
+from ..._base.audit.optimizers import kinds_of
 from ..._base.drift import checksums
 from ..._base.group import Group
 from ..._base.kept.code import replacing, write_json
-from ..._base.run_files import COMPRESSOR_STATE_FILE, COMPRESSORS_FILE
+from ..._base.run_files import COMPRESSOR_STATE_FILE, COMPRESSORS_FILE, STOPPED_COMPRESSORS_FILE
 from ..._base.stepping import parameters_of
 from ..._base.torch_private import uncompiled
 from ..observers import Observer
@@ -49,19 +51,30 @@ class Stored(Observer):
         self.path = Path(directory.path, COMPRESSOR_STATE_FILE.format(directory.rank))
         self.source = directory.left_at_stop(self.path.name) if is_own else None
         self.optimizer: Optimizer | None = None  # the first that has stepped
-        self.optimizer_types: set[type] = set()
+        self.optimizer_kinds: dict[str, bool] = {}  # see kinds_of()
+        self.seen: weakref.WeakSet[Optimizer] = weakref.WeakSet()
+        self.choices_path = Path(directory.path, COMPRESSORS_FILE)
         self.codecs: list[dict[str, Any]] = []  # the stored states that no exchange has taken
         self.is_restored = False
         if options.compression.name == "auto":
-            with contextlib.suppress(OSError, ValueError, TypeError):
-                self.choices = dict(json.loads(Path(directory.path, COMPRESSORS_FILE).read_text()))
+            self.choices = self._read_choices() if directory.rank == 0 else {}
             self.choices = world.broadcast_object(self.choices)
             # Observers see only one optimizer of a step, whereas Muon usually comes with AdamW.
             register_optimizer_step_pre_hook(uncompiled(functools.partial(self._note_type)))
         self.has_state = is_own and any(world.allgather_object(self.source is not None))
 
+    def _read_choices(self) -> dict[str, Any]:
+        """Returns those of this run, or moves those of a repeated command's stopped run here."""
+        with contextlib.suppress(OSError, ValueError, TypeError):
+            if stopped := self.directory.left_at_stop(STOPPED_COMPRESSORS_FILE):
+                stopped.replace(self.choices_path)
+            return dict(json.loads(self.choices_path.read_text()))
+        return {}
+
     def _note_type(self, optimizer: Optimizer, *_: object) -> None:
-        self.optimizer_types.add(type(optimizer))
+        if optimizer not in self.seen:
+            self.seen.add(optimizer)
+            self.optimizer_kinds.update(kinds_of(optimizer))
 
     def key_of(self, members: list[int], nodes: int) -> str:
         """Returns the key of a new exchange."""
@@ -76,7 +89,7 @@ class Stored(Observer):
         if self.directory.rank == 0 and not changed.items() <= self.choices.items():
             self.choices.update(changed)
             with contextlib.suppress(OSError):  # the next launch would only choose again
-                write_json(Path(self.directory.path, COMPRESSORS_FILE), self.choices)
+                write_json(self.choices_path, self.choices)
 
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
         if self.optimizer is not None or not self.is_own:
@@ -93,12 +106,16 @@ class Stored(Observer):
 
     def finish(self, stopped: bool, states: list[dict[str, Any]]) -> None:
         """Stores the states of the codecs at a stop. Otherwise the next training begins anew."""
+        if self.choices and self.directory.rank == 0:
+            with contextlib.suppress(OSError):
+                if stopped:
+                    self.choices_path.replace(self.path.with_name(STOPPED_COMPRESSORS_FILE))
+                else:
+                    self.choices_path.unlink()
         if not stopped:
             self.path.unlink(missing_ok=True)
             if self.source is not None and self.is_restored:
                 self.source.unlink(missing_ok=True)
-            if self.choices and self.directory.rank == 0:
-                Path(self.directory.path, COMPRESSORS_FILE).unlink(missing_ok=True)
         elif self.optimizer is not None and (states or self.codecs):
             stored = {"weights": _checksums(self.optimizer), "codecs": states + self.codecs}
             try:

@@ -12,7 +12,7 @@ from ..run_directory import RunDirectory
 from .groups import Groups
 
 # These do not keep the zeros of a gradient.
-NOISY = ("int4", "int2", "powersgd", "ef_sign", "sign_vote")
+NOISY = ("powersgd", "ef_sign", "sign_vote")
 FOR_FSDP1 = "For FSDP1, switch to FSDP2, under Accelerate with `fsdp_version: 2`"
 
 
@@ -55,8 +55,10 @@ class Context:
         audit = {key: value for key, value in asdict(self.findings).items() if key != "level"}
         return {**fields, "audit": audit} if self.findings.steps else fields
 
-    def note_noise(self, name: str) -> None:
-        if name in NOISY:
+    def note_noise(self, name: str, of_deltas: bool = False) -> None:
+        settings = self.options.compression.on_device.get(name, {})
+        rotates = settings.get("rotate") and (of_deltas or not settings.get("normalise"))
+        if name in NOISY or rotates:
             self.note_once(
                 f"{name} can add noise to gradients that are zero. If the script masks them, as "
                 "for pruning, also mask the weights in each step, or use int8"

@@ -11,7 +11,7 @@ from torch.optim import Optimizer
 from ..._base.library import ask_private
 from ..._base.relaxed.registry import rules
 from ..._base.settings import for_library, setting_list, without
-from ..distributed import nccl_algorithm
+from ..distributed import nccl_algorithm, nccl_sockets
 from ..distributed.context import Context
 from ..observers import Observer
 
@@ -33,9 +33,10 @@ class Settings(Observer):
         self.link = options.simulated_link if ranks > options.ranks_per_link else ""
 
     def install(self, unused_by_rule: dict[str, str]) -> None:
-        """Selects NCCL's algorithm, and prints the notes that are known before the script
-        starts."""
+        """Sets NCCL's variables, and prints the notes that are known before the script starts."""
         nccl_algorithm.select(self.settings.get("allreduce.name", ""))
+        if self.context.compresses:
+            nccl_sockets.set_defaults(self.context.groups.hosts)
         self.unused_by_rule = list(unused_by_rule)
         for note in unused_by_rule.values():
             self.context.note_once(note)

@@ -7,7 +7,7 @@ from typing import Any
 
 from ..._base.relaxed.local_steps import LocalSteps
 from ..._base.relaxed.registry import rules
-from ..distributed import sharding
+from ..distributed import nccl_sockets, sharding
 from ..distributed.context import Context
 from ..distributed.groups import ranks_per_node
 
@@ -71,4 +71,6 @@ def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -
         advice = _for_ddp(context, is_on_gpu)
     elif sharded := [each for each in parameters if hasattr(each, "device_mesh")]:
         advice = _for_fsdp(context, sharded)
+    if is_on_gpu and len(set(context.groups.hosts)) > 1:
+        advice.append(nccl_sockets.ADVICE)
     return "; ".join(advice)

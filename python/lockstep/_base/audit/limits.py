@@ -1,0 +1,105 @@
+"""The *limit* of a tensor is the coarsest level that `auto` may use for it.
+
+One rule holds at every level: a tensor takes the coarsest one at which its error stays below the
+thresholds. The audit measures the current level, which also predicts the next coarser one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+from ..messages import listing
+from .audit import LOST, WINDOWS, Share
+
+# Such noise acts like a fifth fewer samples, which costs a language model about 0.02 nats.
+SHARE_LIMIT = 0.2
+# How much the next coarser level multiplies the squared error (Max 1960), plus a tenth.
+GROWTH = {"int8": 146, "int4": 12.7}
+# A block with more zeros is not rotated, and then two bits have only three levels.
+MOST_ZEROS = 8 / 256
+FIRST_REST = 200  # steps before a moved tensor may return; each further rest is twice as long
+BITS = {"none": "all", "int8": "8", "int4": "4", "int2": "2"}
+
+
+def harm(share: Share, growth: float = 1) -> str:
+    """Returns what this multiple of the errors would do, or "" if it is below the thresholds."""
+    error = growth * share.median
+    if error > SHARE_LIMIT * (error + 1 - share.median):
+        percent = 100 * error / (error + 1 - share.median)
+        return f"rounding errors make up {percent:.0f} % of a typical squared gradient"
+    return "rounding errors drown the small gradients" if growth * share.tail > LOST else ""
+
+
+def _harm_of_fewer_bits(share: Share, compressor: str) -> str:
+    if compressor == "int4" and share.zeros > MOST_ZEROS:
+        return "the many zeros among the gradients leave too few levels for the others"
+    return harm(share, GROWTH[compressor])
+
+
+class Limits:
+    """The limits of the tensors of one exchange."""
+
+    def __init__(self, levels: Sequence[str], first: str, say: Callable[[str], None]) -> None:
+        """A new tensor has the limit `first`. `say` logs why tensors are held."""
+        self.levels, self.first, self.say = levels, first, say
+        self.coarsest: dict[str, str] = {}
+        self.moved: dict[str, str] = {}  # the limits that a measured error has set
+        self.votes: dict[str, tuple[str, int]] = {}  # a limit, and the windows that want it
+        self.rests: dict[str, tuple[int, int]] = {}  # the step at which one ends, and its length
+        self.explained: set[str] = set()  # the levels at which the log has held tensors
+
+    def resume(self, limits: Mapping[str, str], step: int) -> None:
+        self.coarsest.update(limits)
+        exact = self.finer_than("int8")
+        self.rests = dict.fromkeys(exact, (step + FIRST_REST, FIRST_REST))
+        self._explain(dict.fromkeys(exact, "they had too much error before the stop"))
+
+    def finer_than(self, level: str) -> dict[str, str]:
+        finer = self.levels[: self.levels.index(level)] if self.coarsest else ()
+        return {name: each for name, each in self.coarsest.items() if each in finer}
+
+    def _wanted(self, name: str, share: Share, compressor: str, step: int) -> tuple[str, str]:
+        """Returns the limit that one window calls for, and the harm that a coarser one does."""
+        index = self.levels.index(compressor)
+        if found := harm(share):
+            return self.levels[index - 1], found
+        if compressor == self.levels[-1] or step < self.rests.get(name, (0, 0))[0]:
+            return compressor, ""
+        found = _harm_of_fewer_bits(share, compressor)
+        return compressor if found else self.levels[index + 1], found
+
+    def update(self, shares: Mapping[str, Share], levels: Mapping[str, str], step: int) -> bool:
+        """Takes the shares of a window at these levels, or no shares. Returns whether a limit has
+        changed."""
+        # An exact tensor has no error from which to predict, so it simply tries again.
+        rested = (name for name, (end, _) in self.rests.items() if step >= end)
+        wanted = {name: "int8" for name in rested if self.coarsest[name] == "none"}
+        moved, held = {}, {}
+        for name, share in shares.items():
+            limit, reason = self._wanted(name, share, levels[name], step)
+            earlier, count = self.votes.get(name, ("", 0))
+            self.votes[name] = limit, count + 1 if limit == earlier else 1
+            if self.votes[name][1] < WINDOWS:
+                continue
+            wanted[name] = limit
+            if harm(share):
+                moved[name], self.moved[name] = reason, limit
+                length = 2 * self.rests[name][1] if name in self.rests else FIRST_REST
+                self.rests[name] = step + length, length
+                del self.votes[name]
+            elif reason and limit not in self.explained:
+                held[name] = reason
+        has_changed = not wanted.items() <= self.coarsest.items()
+        self.coarsest.update(wanted)
+        self._explain(moved)
+        self._explain(held)
+        self.explained.update(wanted[name] for name in held)
+        return has_changed
+
+    def _explain(self, reasons: Mapping[str, str]) -> None:
+        if reasons:
+            bits = " or ".join(sorted({BITS[self.coarsest[name]] for name in reasons}))
+            self.say(
+                f"compress.name=auto keeps {bits} bits for {listing(reasons)}, and checks again "
+                f"later. With fewer, {next(iter(reasons.values()))}"
+            )

@@ -1,0 +1,129 @@
+#!/usr/bin/env python3
+"""mutations.py [controller] [audit]: disables each condition of `auto`'s controller and of the
+audit in turn, and fails if the tests still pass without one. Run it in the top directory.
+
+A condition is the test of a branch, or an operand of `and` or `or`. The controller needs g++,
+GoogleTest and fmt, and the audit PyTorch.
+"""
+
+from __future__ import annotations
+
+import ast
+import copy
+import importlib
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+CONTROLLER = Path("comm/compress/auto_choice.cpp")
+COMPILE = ["g++", "-std=c++20", "-I.", "-O1", "-D_GLIBCXX_ASSERTIONS", "-DSPDLOG_FMT_EXTERNAL"]
+COMPILE += ["-DFMT_SHARED"]
+AUDIT = "audit", "limits", "levels"  # each imports the earlier ones
+BOUNDARY = re.compile(r"&&|\|\||[;?,{}]|\s(:|\+?=)\s|\breturn\b")
+
+
+def operand(code: str, start: int, direction: int) -> slice:
+    """Returns the text from `start` up to the next boundary that is not within brackets."""
+    stops = {each.start() if direction > 0 else each.end() - 1 for each in BOUNDARY.finditer(code)}
+    end, depth = start, 0
+    while True:
+        depth += direction * ((code[end] in "([") - (code[end] in ")]"))
+        if depth < 0 or (depth == 0 and end in stops):
+            return slice(start, end) if direction > 0 else slice(end + 1, start + 1)
+        end += direction
+
+
+def cpp_mutants(source: str) -> Iterator[tuple[str, str]]:
+    """Yields each condition, and the source in which it is a constant."""
+    code = re.sub(r'//.*|"[^"]*"', lambda found: " " * len(found[0]), source)
+    found = {}
+    for each in re.finditer(r"\bif \(|\?|&&|\|\|", code):
+        sides = [] if each[0] == "?" else [operand(code, each.end(), 1)]
+        sides += [] if each[0] == "if (" else [operand(code, each.start() - 1, -1)]
+        for side in sides:
+            is_operand = each[0] in ("&&", "||")
+            if is_operand or (side.start, side.stop) not in found:
+                found[side.start, side.stop] = "true" if each[0] == "&&" else "false"
+    for (start, stop), value in sorted(found.items()):
+        yield " ".join(source[start:stop].split()), f"{source[:start]} {value} {source[stop:]}"
+
+
+def controller() -> Iterator[tuple[str, bool]]:
+    """Yields each condition, and whether the tests pass without it."""
+    with tempfile.TemporaryDirectory() as directory:
+        tests, mutant, program = (f"{directory}/{each}" for each in ("t.o", "mutant.cpp", "test"))
+        subprocess.run([*COMPILE, "-c", "tests/comm/compress/auto_choice_test.cpp", "-o", tests])
+        source = CONTROLLER.read_text()
+        for text, code in [("", source), *cpp_mutants(source)]:
+            Path(mutant).write_text(code)
+            link = [tests, mutant, "-lgtest", "-lgtest_main", "-lfmt", "-o", program]
+            subprocess.run([*COMPILE, "-w", *link], check=True)
+            test = subprocess.run([program, "--gtest_fail_fast"], capture_output=True)
+            yield text, test.returncode == 0
+
+
+def python_mutants(tree: ast.Module) -> Iterator[tuple[str, ast.Module]]:
+    """Yields each condition, and the module in which it is a constant."""
+    for index, node in enumerate(ast.walk(tree)):
+        places = []
+        if isinstance(node, ast.BoolOp):
+            places = [(each, isinstance(node.op, ast.And)) for each in node.values]
+        elif isinstance(node, (ast.If, ast.IfExp)) and not isinstance(node.test, ast.BoolOp):
+            places = [(node.test, False)]
+        elif isinstance(node, ast.comprehension):
+            places = [(each, True) for each in node.ifs]
+        for condition, value in places:
+            mutant = copy.deepcopy(tree)
+            twins = dict(zip(ast.walk(node), ast.walk([*ast.walk(mutant)][index])))
+            twin = twins[condition]
+            twin.__class__ = ast.Constant
+            vars(twin).update(value=value, kind=None)
+            yield f"line {condition.lineno}: {ast.unparse(condition)}", mutant
+
+
+def passes_with(module: str, tree: ast.Module) -> bool:
+    """Runs test_audit_rules.py in a child process, with this code for a module of the audit."""
+    if child := os.fork():
+        return os.waitpid(child, 0)[1] == 0
+    try:
+        for name in AUDIT:
+            loaded = importlib.import_module(f"lockstep._base.audit.{name}")
+            if name == module:
+                exec(compile(tree, name, "exec"), vars(loaded))
+        for name, test in vars(importlib.import_module("test_audit_rules")).items():
+            if name.startswith("test_"):
+                test()
+        os._exit(0)
+    finally:
+        os._exit(1)
+
+
+def audit() -> Iterator[tuple[str, bool]]:
+    """Yields each condition, and whether the tests pass without it."""
+    sys.path[:0] = "python", "tests/torch"
+    importlib.import_module("torch").set_num_threads(1)
+    importlib.import_module("lockstep._base.audit.sampling")
+    yield "", passes_with("", ast.Module([], []))
+    for module in AUDIT:
+        tree = ast.parse(Path(f"python/lockstep/_base/audit/{module}.py").read_text())
+        for text, mutant in python_mutants(tree):
+            yield f"{module}.py, {text}", passes_with(module, mutant)
+
+
+if __name__ == "__main__":
+    failed = False
+    for part in sys.argv[1:] or ["controller", "audit"]:
+        results = {"controller": controller, "audit": audit}[part]()
+        if not next(results)[1]:
+            sys.exit(f"the tests of the {part} fail as it is")
+        count = 0
+        for text, passes in results:
+            count, failed = count + 1, failed or passes
+            if passes:
+                print(f"no test needs {text}", flush=True)
+        print(f"{part}: {count} conditions")
+    sys.exit(failed)
