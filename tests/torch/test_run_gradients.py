@@ -164,7 +164,7 @@ def test_a_change_of_level_does_not_fill_the_running_rms_again(scripts, route, p
     """
     errors = """
     net = nn.Linear(64, 64, bias=False)
-    model, optimizer = distribute(net, 0)
+    model, optimizer = distribute(net, 1e-3)
     for step in range(17):
         x, y = torch.randn(64, 64) * torch.logspace(0, -6, 64), torch.randn(64, 64)
         exact = y.T @ x
