@@ -61,8 +61,8 @@ cxxopts::Options script_run_usage() {
       ("steps", "end the script after this many optimizer steps",
        cxxopts::value<std::int64_t>())  //
       ("cpu-backend",
-       "what serves the script's Gloo process groups: lockstep or gloo (default: lockstep under MPI, or if a "
-       "setting changes the communication)",
+       "what serves the script's Gloo process groups: lockstep or gloo (default: lockstep if MPI has shared "
+       "memory or a fast network, or if a setting changes the communication)",
        cxxopts::value<std::string>()->default_value(""));
   options.add_options()("stage", launch::kStageHelp, cxxopts::value<std::string>()->default_value(""))  //
       ("stage-python", launch::kStagePythonHelp);

@@ -27,7 +27,7 @@ from typing import Any
 import matplotlib.pyplot as plt
 from launchers import HERE, SLOW_LINK, launch_command
 
-STEPS, EVERY, FIRST_EVALUATION = 1000, 50, 600
+STEPS, EVERY, FIRST_EVALUATION = 500, 25, 325
 TOLERANCE = 0.02  # nats above torchrun's final loss
 RATIOS = 0.1, 1, 6, 20  # R: the time of an fp32 all-reduce, divided by the compute time
 AUTO = "compress.name=auto"

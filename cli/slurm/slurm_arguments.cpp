@@ -65,7 +65,8 @@ cxxopts::Options slurm_usage() {
   add("stage-python", std::string("for a script: ") + launch::kStagePythonHelp,
       cxxopts::value<std::string>()->implicit_value("true"), "true|false");
   add("python", "for a script: the interpreter (default: python3)", cxxopts::value<std::string>());
-  add("cpu-backend", "for a script: what serves its Gloo process groups, lockstep (default) or gloo",
+  add("cpu-backend",
+      "for a script: what serves its Gloo process groups, lockstep or gloo (default: as for run)",
       cxxopts::value<std::string>());
   add("h,help", "show this help");
   for (const Setting& setting : slurm_settings()) {

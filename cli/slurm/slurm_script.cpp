@@ -30,7 +30,7 @@ constexpr std::array kScriptSection{
     Setting{"checkpoints", SettingType::text, "", "where the script saves"},
     Setting{"on_restart", SettingType::text, "", "arguments that make the script resume"},
     Setting{"python", SettingType::text, "", "the interpreter"},
-    Setting{"cpu_backend", SettingType::text, "lockstep", "what serves Gloo groups", "lockstep|gloo"},
+    Setting{"cpu_backend", SettingType::text, "auto", "what serves Gloo groups", "auto|lockstep|gloo"},
     Setting{"start_from", SettingType::text, "", "where the first launch begins"},
     Setting{"measure", SettingType::text, "on", "whether the script is measured", "on|off"},
     Setting{"freeze", SettingType::text, "on", "whether the job runs the code as it was submitted", "on|off"},
@@ -125,7 +125,7 @@ slurm::Job script_job(const Config& config, const std::string& run) {
   if (stored.text("stage_python") == "true") job.run_options.emplace_back("--stage-python");
   if (!stored.text("python").empty()) job.run_options.push_back("--python=" + stored.text("python"));
   job.python = stored.text("python").empty() ? "python3" : stored.text("python");
-  if (stored.text("cpu_backend") != "lockstep")
+  if (stored.text("cpu_backend") != "auto")
     job.run_options.push_back("--cpu-backend=" + stored.text("cpu_backend"));
   // All other settings concern gradients that pass through Lockstep, and possibly through MPI.
   const auto is_deadline = [](const std::string& setting) { return setting.starts_with("run."); };

@@ -222,13 +222,14 @@ def test_the_log_says_whether_masked_weights_change(scripts, name):
         mask = torch.arange(96 * 64).view(96, 64) % 5 == 0
         net[0].weight.data *= mask
         net[0].weight.register_hook(lambda gradient: gradient * mask)
-        for _ in range(6): step()
+        for _ in range(14): step()
         print("zeros are kept:", not net[0].weight[~mask].any())
         """,
     )
     scripts.run("--set", f"compress.name={name}", ranks=2)
-    assert f"zeros are kept: {name == 'int8'}" in scripts.log
-    assert (f"{name} can add noise to gradients that are zero" in scripts.log) == (name != "int8")
+    keeps = name.startswith("int")
+    assert f"zeros are kept: {keeps}" in scripts.log
+    assert (f"{name} can add noise to gradients that are zero" in scripts.log) != keeps
 
 
 @pytest.mark.parametrize(

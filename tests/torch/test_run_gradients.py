@@ -17,7 +17,7 @@ from test_run_audit import AS_ON_GPUS, CLIMBS, needs_fsdp
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
 from lockstep._base.audit.optimizers import kinds_of  # noqa: E402
 from lockstep._run.compression.ranks import plan_stages  # noqa: E402
-from lockstep._run.distributed import nccl_sockets  # noqa: E402
+from lockstep._run.distributed import backend, nccl_sockets  # noqa: E402
 
 # distribute() returns the model and its optimizer on a route. whole() is a tensor of all shards.
 ROUTES = """
@@ -348,3 +348,21 @@ def test_nccl_gets_socket_defaults_unless_the_user_has_chosen(hosts, cores, give
     ):
         nccl_sockets.set_defaults(hosts)
         assert " ".join(f"{key[5:]}={os.environ[key]}" for key in sorted(os.environ)) == expected
+
+
+@pytest.mark.parametrize(
+    "hosts, uses_store, settings, has_fabric, expected",
+    [
+        ("ab", False, {"run.deadline_s": "9", "compress.name": "auto"}, False, False),
+        ("aa", True, {}, True, False),
+        ("ab", False, {}, True, True),
+        ("aabb", False, {}, False, True),
+        ("ab", True, {"allreduce.name": "ring"}, False, True),
+    ],
+)
+def test_gloo_keeps_the_groups_that_lockstep_would_not_make_faster(
+    hosts, uses_store, settings, has_fabric, expected
+):
+    groups = mock.Mock(hosts=hosts, **{"world.allgather_object": lambda _: [has_fabric] * 2})
+    options = mock.Mock(settings=settings, uses_store=uses_store)
+    assert backend._gains_over_gloo(options, groups) == expected

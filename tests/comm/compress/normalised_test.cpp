@@ -171,11 +171,12 @@ TEST(Normalised, sends_sixteen_bits_first_and_after_a_restart) {
   });
 }
 
-TEST(Normalised, other_bits_continue_with_the_mean_squares) {
+TEST(Normalised, other_groups_continue_with_the_mean_squares) {
   run_ranks_as_threads(3, [](World& world) {
-    Rig earlier(world, "int4"), later(world, "int2"), steady(world, "int2");
+    Rig earlier(world, "int2"), later(world, "int2"), steady(world, "int2");
     for (Rig* rig : {&earlier, &steady}) rig->step(kFillSteps, 1);
-    const StateMap saved = earlier.state();
+    StateMap saved = earlier.state();
+    saved.entries.erase("groups");
     EXPECT_FALSE(later.exchange().compression().load(StateReader(saved)));
     later.exchange().compression().carry(StateReader(saved));
     later.step(kFillSteps + 1, 1);

@@ -61,7 +61,7 @@ def last_matrix(exchange, gradients, *others, complete=True):
     return [gradients["2.weight"] if is_complete and is_lossy else None] * 2
 
 
-def last_shard(operations, ranks, inputs, outputs, factor):
+def last_shard(operations, state, ranks, inputs, outputs, factor):
     return outputs[-1], inputs[-1][rank]
 
 

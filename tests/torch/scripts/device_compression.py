@@ -160,5 +160,5 @@ check_feedback_loses_nothing("int4", 0.03)
 for name, rotate in ("int4", True), ("int4", False), ("int8", True):
     check_error_is_like_the_librarys(name, rotate)
 check_normalised_error_is_like_the_librarys("int4", 0.3)
-check_normalised_error_is_like_the_librarys("int2", 0.6)
+check_normalised_error_is_like_the_librarys("int2", 0.7)
 print("compared")

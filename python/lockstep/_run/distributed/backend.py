@@ -39,6 +39,7 @@ GLOO_COLLECTIVES = (
     "gather_single scatter reduce_scatter alltoall"
 ).split()
 GLOO_METHODS = "send recv recv_anysource get_error abort shutdown split merge".split()
+FABRICS = "/dev/infiniband", "/dev/cxi0"  # the devices of networks that only MPI can use
 left_to_gloo: set[str] = set()  # the methods that have sent data through it, for traffic.py
 
 
@@ -325,11 +326,25 @@ def _delegate(method: str) -> None:
     setattr(LockstepBackend, method, delegated)
 
 
+def _gains_over_gloo(options: Options, groups: Groups) -> bool:
+    """Collective. Returns whether a setting needs the backend, or it has a faster route than Gloo.
+
+    Without MPI, it would only send the same bytes through Gloo. Between single ranks on Ethernet,
+    MPI polls its sockets, which takes time from the backward pass if there is no spare core.
+    """
+    if without("run", options.settings).items() - {("compress.name", "auto")}:
+        return True
+    if options.uses_store:
+        return False
+    shares_memory = len(set(groups.hosts)) < len(groups.hosts) or len(groups.hosts) == 1
+    return shares_memory or all(groups.world.allgather_object(any(map(os.path.exists, FABRICS))))
+
+
 def install(options: Options, groups: Groups, nodes: list[str]) -> str:
     """Registers the backend if it is wanted and possible. Returns the name of what serves CPUs."""
-    # Without MPI, the backend would only send the same bytes through Gloo, in another order.
-    is_plain = options.uses_store and not without("run", options.settings)
-    if options.cpu_backend == "gloo" or (is_plain and not options.cpu_backend):
+    if options.cpu_backend == "gloo" or not (
+        options.cpu_backend or _gains_over_gloo(options, groups)
+    ):
         return "Gloo"
     if (create_gloo := torch_private.gloo_creator()) is None:
         return f"Gloo, because PyTorch {torch.__version__} does not accept backends in Python"
