@@ -122,7 +122,7 @@ class CompressionPlan(NamedTuple):
             return math.inf, -0.9 if self.rounds_per_hop else 0.2
         if compressor == "int4" and (self.rounds_per_hop or not settings.get("rotate")):
             return 1, -1
-        if settings.get("normalise"):
+        if settings.get("normalise") and self.has_rms:
             return NORMALISED_BOUNDS[compressor], -1
         # With error feedback, a step can bring mostly earlier gradients.
         has_feedback = keeps_residuals and settings.get("feedback", compressor != "none")

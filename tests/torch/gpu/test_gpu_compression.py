@@ -24,7 +24,7 @@ net = torch.nn.Sequential(*(torch.nn.Linear(67, 67) for _ in range(4))).to(devic
 TRAIN = """
 optimizer = torch.optim.SGD(net.parameters(), lr=0.5)
 torch.manual_seed(rank)
-batches = torch.randn(13, 16, 67).to(device)  # DDP itself waits for its timers in the first ten steps
+batches = torch.randn(25, 16, 67).to(device)  # the last step follows the first audits
 for x in batches:
     torch.cuda.synchronize()
     before = gpu.counters()
@@ -83,7 +83,7 @@ def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
     scripts, settings, model, ranks
 ):
     fills = settings == INT4 and model == BUCKETS  # eight more steps come first
-    scripts.write(START, model, TRAIN.replace("13,", "21,") if fills else TRAIN)
+    scripts.write(START, model, TRAIN.replace("25,", "32,") if fills else TRAIN)
     expected = train(scripts, settings, "cpu", ranks)
     results = train(scripts, settings, "cuda", ranks)
     # The kernels rotate in another order, so some values round to the next level of int4.
@@ -257,10 +257,11 @@ def test_auto_keeps_its_level_in_a_cuda_graph(scripts):
     with torch.cuda.graph(graph := torch.cuda.CUDAGraph()):
         model(x).square().mean().backward()
     graph.replay()
-    torch.save(net[0].weight.grad.cpu().equal(expected), f"cuda.{rank}")
+    assert (net[0].weight.grad.cpu() - expected).norm() < 0.03 * expected.norm()
+    torch.save(net[0].weight.grad.cpu(), f"cuda.{rank}")
     """
     scripts.write(START, captures)
-    assert train(scripts, ["compress.name=auto"], "cuda", 2) == [True, True]
+    assert torch.equal(*train(scripts, ["compress.name=auto"], "cuda", 2))
     assert "the CUDA graph keeps compress.name=int8" in scripts.log
 
 

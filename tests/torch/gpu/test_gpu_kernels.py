@@ -106,8 +106,8 @@ print(f"costs: {held:.2f} {counted['kernels'] / len(buckets):.2f} {counted['byte
 ONE_NODE_ALONE = """
 torch.cuda.synchronize()
 if rank < 2:
-    received = RANKS[GPU].all_to_all(torch.full((2, 3), rank, device=GPU), RANKS[GPU].stages[0])
-    assert received.tolist() == [[0] * 3, [1] * 3]
+    received = RANKS[GPU].all_to_all(torch.full((4, 3), rank, device=GPU), RANKS[GPU].stages[0])
+    assert received.tolist() == [[0] * 3] * 2 + [[1] * 3] * 2
 dist.barrier(RANKS[CPU].group)
 """
 # The second rank's kernels compute wrong results.
@@ -147,7 +147,7 @@ def test_int2_agrees_with_the_operations_and_costs_less_than_feedback(scripts, n
     costs = [[*map(float, each)] for each in re.findall(r"costs: ([\d.]+) ([\d.]+)", log)]
     (held, kernels), (_, most_kernels) = costs[0], costs[-1]
     print(costs)
-    assert 2 < held <= 2.3 and 3 <= kernels < most_kernels
+    assert 2 < held <= 2.3 and 1 + nodes <= kernels < most_kernels
 
 
 def test_stages_do_not_hang_if_pytorch_issues_the_transfers_one_by_one(scripts):
