@@ -286,7 +286,7 @@ class Reducer:
         self.cancel()
         squares = {}
         if self.exchange is not None:
-            squares = self.exchange.running_squares()
+            squares = self.exchange.running_squares() if self.levels.audit.normalised else {}
             self.earlier_bytes += self.exchange.bytes_sent()
             self.exchange.free()
         self.exchange = None

@@ -187,7 +187,8 @@ class Average:
         if not keeps_rms:
             self.squares = {}
         if self.exchange is not None:
-            self.squares = self.exchange.running_squares() if keeps_rms else {}
+            if keeps_rms and self.audit.normalised:
+                self.squares = self.exchange.running_squares()
             self.exchange.free()
         self.exchange = None
 
