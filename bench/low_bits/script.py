@@ -51,7 +51,7 @@ def evaluate(task: Task, batches: list[torch.Tensor]) -> float:
 
 def train(args: argparse.Namespace) -> dict[str, object]:
     torch.manual_seed(0)
-    task = TASKS[args.task](Inputs(*args.inputs, args.encoder))
+    task = TASKS[args.task](Inputs._make([*args.inputs, args.encoder]))
     validation = [task.draw(task.batch, True) for _ in range(task.validation)]
     torch.manual_seed(args.seed)  # a seed changes the batches
     model, optimizers = torch.nn.parallel.DistributedDataParallel(task.model), optimizers_of(task)
@@ -80,7 +80,7 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("task", choices=TASKS)
     parser.add_argument("inputs", type=Path, nargs=4, help="the files of Inputs in tasks.py")
-    parser.add_argument("--encoder", default="sentence-transformers/all-MiniLM-L6-v2")
+    parser.add_argument("--encoder", default="", help="a BERT model, for the fine-tuning")
     numbers = {"seed": 1, "steps": 1000, "stop": sys.maxsize, "eval-every": 0, "eval-from": 0}
     for option, default in numbers.items():
         parser.add_argument(f"--{option}", type=int, default=default)

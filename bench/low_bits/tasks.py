@@ -118,9 +118,13 @@ def _images(inputs: Inputs) -> Tensor:
     return torch.cat([labels[:, None], pixels / 255], 1)
 
 
-class Mlp(nn.Sequential):
+class Mlp(nn.Module):
+    def __init__(self, *layers: nn.Module) -> None:
+        super().__init__()
+        self.layers = nn.Sequential(*layers)
+
     def forward(self, rows: Tensor) -> Tensor:
-        return _cross_entropy(super().forward(rows[:, 1:]), rows[:, 0].long())
+        return _cross_entropy(self.layers(rows[:, 1:]), rows[:, 0].long())
 
 
 def mlp(inputs: Inputs) -> Task:

@@ -25,6 +25,7 @@ from launchers import SLOW_LINK, launch_command  # noqa: E402
 MBIT = {"gpt": 100, "accumulation": 400, "finetuning": 200, "factors": 50}
 USUAL_MBIT = 100
 ORDINARY = "gpt,accumulation,mlp,cnn,factors,finetuning"
+ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 PASSES = 8  # of the accumulation, whose exact gradients are those of gpt
 
 
@@ -37,6 +38,11 @@ def measure(args: argparse.Namespace, task: str, setting: str, seed: str) -> dic
     if not (stored.exists() and '{"loss"' in stored.read_text()):
         script = [str(HERE / "script.py"), task, *(str(each.resolve()) for each in args.inputs)]
         script += [f"--seed={seed}", f"--steps={args.steps}"]
+        if task == "finetuning":  # the emulated hosts reach no model hub
+            from huggingface_hub import snapshot_download
+
+            files = ["*.json", "*.txt", "model.safetensors"]
+            script += [f"--encoder={snapshot_download(ENCODER, allow_patterns=files)}"]
         command = [SLOW_LINK, "--mbit", str(MBIT.get(task, USUAL_MBIT) if setting else 0), "--"]
         settings = [setting] if setting else None
         program = args.program.resolve()

@@ -72,7 +72,7 @@ class CompressionPlan(NamedTuple):
         """Returns the fewest values that are worth a part of their own."""
         return sum(each.numel() for each in tensors) // self.parts if self.parts else 0
 
-    def bucket_settings(self, tensors: Iterable[Tensor], usual_mib: float) -> dict[str, object]:
+    def bucket_settings(self, tensors: Iterable[Tensor], usual_mib: float) -> dict[str, float]:
         """Returns the library's settings for buckets of `usual_mib`, or for larger parts."""
         mib = self.part_values(tensors) * 4 / 2**20
         first = {"exchange.first_bucket_mib": mib} if mib > FIRST_BUCKET_MIB else {}
