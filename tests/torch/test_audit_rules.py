@@ -17,7 +17,8 @@ from lockstep._base.audit import audit, levels, sampling  # noqa: E402
 from lockstep._base.compression_plan import CompressionPlan  # noqa: E402
 
 LEVELS = "none", "int8", "int4", "int2"
-VARIANCES = {"none": 0, "int8": 8.8e-5, "int4": 0.0117, "int2": 0.135, "topk": 2, "own": 0}
+# Two ranks with similar gradients halve the error of one rounding.
+VARIANCES = {"none": 0, "int8": 4.4e-5, "int4": 0.0058, "int2": 0.068, "topk": 2, "own": 0}
 SETTINGS = {"none": {}, "own": {"class": "Mine", "feedback": False}}
 SETTINGS |= {name: {"normalise": True, "rotate": True, "feedback": False} for name in LEVELS[1:]}
 AUTO = CompressionPlan("auto", SETTINGS, levels=LEVELS)
@@ -101,7 +102,7 @@ def test_two_bits_follow_three_windows_and_last():
     assert training.changes() == [(1, "int4"), (PROVEN, "int2")] and not training.log
     assert training.findings.level == "int2" and not training.findings.flagged
     assert (
-        0.08 < training.findings.error_shares["a"] < 0.2
+        0.05 < training.findings.error_shares["a"] < 0.1
         and "bias" not in training.findings.error_shares
     )
     assert "bias" not in training.levels.limits.coarsest
@@ -157,7 +158,7 @@ def test_the_same_threshold_holds_down_to_exact_and_back():
 def test_a_limit_follows_the_error_while_the_link_needs_no_coarser_level():
     training = Training()
     training.choice.coarsest = 1
-    assert training.run(60, 40).levels.limits.coarsest == {"a": "int8", "b": "int4"}
+    assert training.run(60, 80).levels.limits.coarsest == {"a": "int8", "b": "int4"}
 
 
 def test_few_drowned_weights_count_only_without_a_running_rms():
@@ -216,22 +217,22 @@ def test_only_a_compressed_plan_has_parts():
 
 
 def test_rules_and_deltas_are_not_moved():
-    ruled = Training(AUTO._replace(rules=[("a", "int4")])).run(60, 30)
+    ruled = Training(AUTO._replace(rules=[("a", "int4")])).run(60, 55)
     assert set(ruled.history) == {"int4"} and ruled.said(
         "warning: auto loses small gradients of 'a'"
     )
-    deltas = Training(AUTO.without_rms(), period=4).run(60, 25)
+    deltas = Training(AUTO.without_rms(), period=4).run(60, 50)
     assert deltas.changes() == [(1, "int4")] and not deltas.log
     assert not deltas.findings.error_shares
 
 
 def test_a_named_compressor_warns_once_after_three_windows_in_a_row():
-    training = Training(named("int4")).run(FILLED + 11, 30).run(100)
+    training = Training(named("int4")).run(FILLED + 11, 55).run(100)
     assert not training.log and not training.findings.level
-    assert not training.run(40, 30).run(100).log
-    assert training.run(400, 30).said("warning: int4 loses") == len(training.log) == 1
+    assert not training.run(40, 55).run(100).log
+    assert training.run(400, 55).said("warning: int4 loses") == len(training.log) == 1
     assert """'compress.rules=["a=none"]'""" in training.log[0]
-    training.run(100).run(200, 30)
+    training.run(100).run(200, 55)
     assert len(training.log) == 1 and training.findings.flagged == {"a": "int4"}
     assert not Training(named("topk")).run(60).log
 
@@ -334,7 +335,7 @@ def test_different_replicas_fail_at_once():
 def test_steps_with_nan_do_not_hide_an_error():
     steps = iter(range(999))
     spoilt = lambda each: each * (math.nan if next(steps) % 3 == 0 else 1)  # noqa: E731
-    assert Training().run(60, 30, gradient=spoilt).history[-1] == "int8"
+    assert Training().run(60, 55, gradient=spoilt).history[-1] == "int8"
     assert not Training().run(60, gradient=lambda each: each * math.nan).log
 
 

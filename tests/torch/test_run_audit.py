@@ -153,7 +153,7 @@ def test_auto_keeps_small_gradients_beside_large_ones(scripts, route):
     assert not scripts.warnings() and 0 < audit["error_shares"]["2.weight"] < 0.2
     if route == "fsdp":  # it has no running RMS
         assert "keeps all bits for '0.weight'" in scripts.log
-        assert audit["flagged"]["0.weight"] == "none" and audit["error_shares"]["0.weight"] > 0.5
+        assert audit["flagged"]["0.weight"] == "none" and audit["lost_weights"]["0.weight"] > 0.2
     else:
         assert not audit["flagged"] and audit["error_shares"]["0.weight"] < 0.2
 

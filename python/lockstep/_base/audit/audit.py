@@ -1,8 +1,7 @@
 """Decides from the samples whether an exchange estimates the mean at all, and how well.
 
-A *window* is some audits of the same weights. The *error share* of a weight is its squared error in
-a window, divided by that plus its squared gradient: the part of Adam's second moment that is
-compression error. That of a tensor is the median of its weights' shares.
+A *window* is some audits of the same weights. The *error share* of a tensor is the squared error of
+those weights in a window, divided by that plus their squared gradients.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ STRIKES, STRIKES_WITHOUT_BOUND = 4, 8
 LARGEST_ERROR = 1.5  # in root mean squares; a few values of a sparse tensor must not decide
 LARGEST_BIAS = 0.1  # of the squared error along the mean; a factor of 2 gives 0.25
 LOST = 10  # a weight whose squared error is this many times its signal no longer learns
-LOST_SHARE = 0.04  # of a tensor's weights may be lost; the median hides even more
+LOST_SHARE = 0.04  # of a tensor's weights may be lost; its error share does not show them
 DIFFERENT = "the ranks have decoded different values"
 
 
 class Share(NamedTuple):
     """The compression error of a tensor in a window."""
 
-    median: float  # its error share
+    error: float  # its error share
     tail: float  # the squared error over the signal that LOST_SHARE of its weights exceed
     lost: float  # the fraction of its weights that no longer learn
     zeros: float  # the fraction of its gradients that are zero
@@ -188,12 +187,12 @@ class Audit:
             self.failure = f"the decoded values of {listing(failed)} are far from the true mean"
 
     def _shares(self) -> dict[str, Share]:
-        """Returns the shares of the window. Weights without gradients and errors do not count."""
+        """Returns the shares of the window."""
         errors, decoded, exact, zeros = torch.stack([*self.sums.values()]).unbind(1)
-        medians = (errors / (errors + exact)).nanmedian(1).values.nan_to_num(0)
+        shares = (errors.sum(1) / (errors + exact).sum(1)).nan_to_num(0)
         ratios = (errors / torch.minimum(decoded, exact)).where(exact > 0, 0).nan_to_num(0)
         # With a running RMS, a small gradient is rounded to zero only at random, and is not lost.
         ratios[[name in self.normalised for name in self.sums]] = 0
         tails = ratios.kthvalue(VALUES - int(LOST_SHARE * VALUES), 1).values
-        columns = medians, tails, (ratios > LOST).sum(1) / VALUES, zeros.mean(1) / WINDOW
+        columns = shares, tails, (ratios > LOST).sum(1) / VALUES, zeros.mean(1) / WINDOW
         return {name: Share(*row) for name, row in zip(self.sums, torch.stack(columns, 1).tolist())}

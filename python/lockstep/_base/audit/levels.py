@@ -172,11 +172,11 @@ class Levels:
         """Moves the tensors of `auto` between levels, and warns about the errors of others."""
         limits, compressors = self.limits, self.audit.compressors
         for name, share in shares.items():
-            self.findings.add(name, share.median, share.lost)
+            self.findings.add(name, share.error, share.lost)
         own = {name: each for name, each in shares.items() if name in limits.coarsest}
         if limits.update(own, compressors, self.audit.steps):
             self._forget_plans()
-        if any(map(harm, own.values())):
+        if any(harm(each, compressors[name]) for name, each in own.items()):
             self.audit.hurry()
         self.findings.flagged.update(limits.moved)
         named = {}

@@ -11,8 +11,11 @@ from collections.abc import Callable, Mapping, Sequence
 from ..messages import listing
 from .audit import LOST, WINDOWS, Share
 
-# Such noise acts like a fifth fewer samples, which costs a language model about 0.02 nats.
+# Four bits add up to half of this to the sparse gradients of ReLU layers, which keep their loss.
 SHARE_LIMIT = 0.2
+# The error of two bits falls on every weight, and shortens Adam's steps by half of its share. Up to
+# 0.2, that has cost 0.03 to 0.045 nats in bench/low_bits.
+TWO_BIT_SHARE = 0.1
 # How much the next coarser level multiplies the squared error (Max 1960), plus a tenth.
 GROWTH = {"int8": 146, "int4": 12.7}
 # A block with more zeros is not rotated, and then two bits have only three levels.
@@ -21,19 +24,14 @@ FIRST_REST = 200  # steps before a moved tensor may return; each further rest is
 BITS = {"none": "all", "int8": "8", "int4": "4", "int2": "2"}
 
 
-def harm(share: Share, growth: float = 1) -> str:
-    """Returns what this multiple of the errors would do, or "" if it is below the thresholds."""
-    error = growth * share.median
-    if error > SHARE_LIMIT * (error + 1 - share.median):
-        percent = 100 * error / (error + 1 - share.median)
-        return f"rounding errors make up {percent:.0f} % of a typical squared gradient"
-    return "rounding errors drown the small gradients" if growth * share.tail > LOST else ""
-
-
-def _harm_of_fewer_bits(share: Share, compressor: str) -> str:
-    if compressor == "int4" and share.zeros > MOST_ZEROS:
+def harm(share: Share, level: str = "", growth: float = 1) -> str:
+    """Returns what this multiple of the errors would do at a level of `auto`, or "" if nothing."""
+    error = growth * share.error / (growth * share.error + 1 - share.error)
+    if level == "int2" and share.zeros > MOST_ZEROS:
         return "the many zeros among the gradients leave too few levels for the others"
-    return harm(share, GROWTH[compressor])
+    if error > (TWO_BIT_SHARE if level == "int2" else SHARE_LIMIT):
+        return f"rounding errors make up {100 * error:.0f} % of the squared gradient"
+    return "rounding errors drown the small gradients" if growth * share.tail > LOST else ""
 
 
 class Limits:
@@ -61,11 +59,11 @@ class Limits:
     def _wanted(self, name: str, share: Share, compressor: str, step: int) -> tuple[str, str]:
         """Returns the limit that one window calls for, and the harm that a coarser one does."""
         index = self.levels.index(compressor)
-        if found := harm(share):
+        if found := harm(share, compressor):
             return self.levels[index - 1], found
         if compressor == self.levels[-1] or step < self.rests.get(name, (0, 0))[0]:
             return compressor, ""
-        found = _harm_of_fewer_bits(share, compressor)
+        found = harm(share, self.levels[index + 1], GROWTH[compressor])
         return compressor if found else self.levels[index + 1], found
 
     def update(self, shares: Mapping[str, Share], levels: Mapping[str, str], step: int) -> bool:
@@ -82,7 +80,7 @@ class Limits:
             if self.votes[name][1] < WINDOWS:
                 continue
             wanted[name] = limit
-            if harm(share):
+            if harm(share, levels[name]):
                 moved[name], self.moved[name] = reason, limit
                 length = 2 * self.rests[name][1] if name in self.rests else FIRST_REST
                 self.rests[name] = step + length, length
