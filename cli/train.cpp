@@ -15,6 +15,7 @@
 #include "core/system/signals.h"
 #include "tools/forecast/load.h"
 #include "trainer/builtin/generated_data.h"
+#include "trainer/builtin/host_files.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/files/stop_file.h"
 #include "trainer/recipe/recipe.h"
@@ -79,8 +80,13 @@ std::vector<std::string> short_run(const cxxopts::ParseResult& words) {
 }
 
 /// `resumed`: the run directory of --resume, or empty.
-int dry_run(const comm::World& world, const Config& config, const std::string& resumed,
+int dry_run(comm::World& world, const Config& given, const std::string& resumed,
             const cxxopts::ParseResult& words) {
+  comm::Control control(trainer::host_collectives(given, world));
+  const trainer::HostFiles files(given, control);
+  const Config& config = files.config();
+  if (world.rank() == 0 && !files.notes().empty())
+    std::printf("note         %s; this plan counts only those of rank 0\n", files.notes().front().c_str());
   const bool one_node = trainer::on_one_node(world);
   const auto saved = resumed.empty() ? std::nullopt : trainer::resume_point_in(config, resumed);
   // On every rank, so that all end with the same code.

@@ -92,6 +92,7 @@ lockstep_library(
           schema/boxes/original_rows.cpp
           schema/files/file_survey.cpp
           schema/files/contents_hint.cpp
+          schema/host_union.cpp
           schema/files/several_parts.cpp
           schema/open_samples.cpp
           schema/open_target.cpp
@@ -153,6 +154,7 @@ lockstep_library(
       schema/check_labels.cpp
       schema/class_labels.cpp
       schema/converted_rows.cpp
+      schema/files/fingerprint.cpp
       schema/hdf5_dataset.cpp
       schema/layout.cpp
       schema/boxes/read_boxes.cpp

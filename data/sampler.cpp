@@ -20,6 +20,11 @@ constexpr std::uint64_t scramble(std::uint64_t z) noexcept {
   return z ^ (z >> 31);
 }
 
+/// stratum * samples / count, which could overflow.
+std::int64_t stratum_start(std::int64_t stratum, std::int64_t count, std::int64_t samples) {
+  return stratum * (samples / count) + stratum * (samples % count) / count;
+}
+
 }  // namespace
 
 EpochOrder::EpochOrder(std::uint64_t seed, std::int64_t epoch, std::int64_t size)
@@ -78,9 +83,7 @@ std::int64_t steps_of(std::int64_t samples, std::int64_t per_step, Tail tail) {
 }
 
 std::int64_t subset_sample(std::int64_t position, std::int64_t count, std::int64_t samples) {
-  const auto start = [&](std::int64_t stratum) {  // stratum * samples / count, which could overflow
-    return stratum * (samples / count) + stratum * (samples % count) / count;
-  };
+  const auto start = [&](std::int64_t stratum) { return stratum_start(stratum, count, samples); };
   const auto width = static_cast<std::uint64_t>(start(position + 1) - start(position));
   return start(position) +
          static_cast<std::int64_t>(scramble(static_cast<std::uint64_t>(position) + 1) % width);
@@ -110,20 +113,30 @@ Pick Sampler::pick(std::int64_t step, std::int64_t j) const {
   if (options_.local && (local_j < 0 || local_j >= options_.shard.count))
     throw Error(Fault::internal, fmt::format("microbatch {} is stored in the files of another rank", j));
   const std::int64_t epoch = options_.train ? step / steps_ : 0;                  // an evaluation is one pass
-  const std::int64_t first = (step - epoch * steps_) * per_step() + local_j * m;  // position in the epoch
-  const std::int64_t samples = options_.subset > 0 ? options_.subset : options_.samples;
+  std::int64_t first = (step - epoch * steps_) * per_step() + local_j * m;  // position in the epoch
+  std::int64_t samples = options_.subset > 0 ? options_.subset : options_.samples, stored = options_.samples;
   Pick pick;
   pick.epoch = epoch;
   pick.first_position = (step * options_.shard.per_step + j) * m;
   pick.rows = options_.train ? m : std::clamp<std::int64_t>(samples - first, 0, m);
+  const Portion& host = options_.portion;
+  if (host.ranks > 0) {
+    const std::int64_t each = options_.shard.count, count = (options_.train ? steps_ : 1) * host.ranks * each;
+    const std::int64_t turn = ((step - epoch * steps_) * host.ranks + host.index) * each + j - options_.shard.first;
+    samples = options_.subset > 0 ? stratum_start(host.samples, stored, samples) : host.samples;
+    first = stratum_start(turn, count, samples);
+    pick.rows = turn < count ? stratum_start(turn + 1, count, samples) - first : 0;
+    samples = std::max<std::int64_t>(samples, 1);  // for the padding
+    stored = std::max(samples, host.samples);
+  }
   pick.samples.resize(static_cast<std::size_t>(m));
-  const std::uint64_t own = options_.local ? static_cast<std::uint64_t>(options_.begin) : 0;
+  const auto own = static_cast<std::uint64_t>(options_.local ? options_.begin : host.first);
   const EpochOrder order(options_.seed + own, pick.epoch, samples);
   for (std::int64_t row = 0; row < m; ++row) {
     const std::int64_t position = first + row;
     const std::int64_t wrapped = position % samples;
     const std::int64_t sample =
-        !options_.train    ? subset_sample(std::min(position, samples - 1), samples, options_.samples)
+        !options_.train    ? subset_sample(std::min(position, samples - 1), samples, stored)
         : options_.shuffle ? order(wrapped)
                            : wrapped;
     pick.samples[static_cast<std::size_t>(row)] = options_.begin + sample;
@@ -133,6 +146,8 @@ Pick Sampler::pick(std::int64_t step, std::int64_t j) const {
 
 std::string Sampler::tail_note() const {
   if (!options_.train) return {};
+  if (options_.portion.ranks > 0)
+    return fmt::format("an epoch has each of the {} samples once, whatever data.tail says; the busiest rank has {} of them, in microbatches of up to {}", options_.samples, options_.portion.most, options_.microbatch);
   const std::int64_t dealt = steps_ * per_step();
   if (dealt < options_.samples) {
     return fmt::format("dropping the last partial batch of each epoch ({} of {} samples{})",

@@ -23,6 +23,14 @@ struct Shard {
 /// ranks than microbatches.
 [[nodiscard]] Shard shard_of(int rank, int ranks, std::int64_t microbatches_per_step);
 
+/// A host's part of data that is stored in shards (data/hosts.h). Its samples are dealt evenly over the
+/// microbatches of its ranks in an epoch, so microbatches may be partly filled. All ranks have as many.
+struct Portion {
+  int index = 0, ranks = 0;  ///< this rank among those of its host; no ranks: the data is not in shards
+  std::int64_t first = 0, samples = 0;  ///< within the union
+  std::int64_t most = 0;                ///< samples per rank on the host where they are the most
+};
+
 /// What becomes of the samples of an epoch that do not fill a step: `drop` them (the next epoch reshuffles),
 /// or `wrap`: the step takes the missing ones from the start of the same epoch's order.
 enum class Tail : std::uint8_t { drop, wrap };
@@ -74,6 +82,7 @@ struct SamplerOptions {
   std::int64_t steps =
       0;  ///< steps an epoch has; 0: what the samples give (shards of unlike size must agree)
   std::int64_t subset = 0;  ///< without `train`: so many samples, chosen by subset_sample(); 0: all
+  Portion portion = {};
 };
 
 class Sampler {

@@ -51,6 +51,7 @@ struct SourceSpec {
   /// If the source forms its own batches, the usual samples of a step over all ranks; otherwise 0.
   std::int64_t own_batch = 0;
   bool own_batch_varies = false;  ///< not only in the last step of an epoch
+  Portion portion = {};
 
   /// Throws Fault::config, listing the available names, if there is no such feature.
   [[nodiscard]] const Feature& at(std::string_view feature) const;
@@ -101,6 +102,7 @@ struct LoaderOptions {
   /// Allocates the tensors, for example in pinned memory; empty: plain host memory.
   std::function<Memory(std::size_t)> allocate = {};
   std::int64_t subset = 0;  ///< see SamplerOptions
+  std::int64_t steps_per_epoch = 0;  ///< needed for data in shards
 };
 
 /// One split of a dataset, identical on all ranks. Most sources derive from IndexedSource.

@@ -10,6 +10,7 @@ lockstep_library(
           builtin/exported_model.cpp
           builtin/generated_data.cpp
           builtin/graph_replica.cpp
+          builtin/host_files.cpp
           builtin/mean_teacher.cpp
           builtin/saved_schema.cpp
           builtin/shared_survey.cpp

@@ -1,7 +1,9 @@
 #include "data/loader/dataset_source.h"
 
+#include <algorithm>
 #include <utility>
 
+#include "core/text.h"
 #include "data/loader/store_images.h"
 #include "data/schema/boxes/original_rows.h"
 #include "data/schema/tensor_access.h"
@@ -31,6 +33,22 @@ DatasetSource::DatasetSource(const Dataset& dataset, Options settings, const Use
   if (samples_.boxes && !train_) spec_.features.back().ignored = ignored_boxes_of(dataset, samples_);
 }
 
+void DatasetSource::join_hosts(const Hosts& hosts, bool counts) {
+  hosts.require_same(dataset_.files().front().path,
+                     "targets " + samples_.target.text() + " of the classes " + join_texts(class_names(spec_.features.back()), ", "),
+                     "import all samples together, and divide them with --samples-per-file");
+  Portion& own = spec_.portion = {.index = hosts.index, .ranks = hosts.ranks, .samples = counts ? samples_.samples : 0};
+  const std::vector<std::string> samples = hosts.gather(std::to_string(own.samples)), ranks = hosts.gather(std::to_string(own.ranks));
+  spec_.samples = 0;
+  for (std::size_t host = 0; host < samples.size(); ++host) {
+    if (host == hosts.own) own.first = spec_.samples;
+    spec_.samples += std::stoll(samples[host]);
+    own.most = std::max(own.most, steps_of(std::stoll(samples[host]), std::stoll(ranks[host]), Tail::wrap));
+  }
+  spec_.tail = Tail::wrap;
+  spec_.may_mask = spec_.own_batch_varies = true;
+}
+
 void DatasetSource::keep_images_on(Device device) {
   images_ = store_images(dataset_, settings_, train_, device);
 }
@@ -38,7 +56,7 @@ void DatasetSource::keep_images_on(Device device) {
 std::unique_ptr<Loader> DatasetSource::make_loader(const LoaderOptions& options) const {
   LoaderOptions with_images = options;
   with_images.images = images_;
-  return data::make_loader(dataset_, settings_, with_images);
+  return data::make_loader(dataset_, settings_, with_images, spec_);
 }
 
 std::int64_t DatasetSource::steps_per_epoch(const Shard& shard, std::int64_t microbatch) const {

@@ -16,6 +16,8 @@ class DatasetSource final : public DataSource {
   /// "data" section.
   DatasetSource(const Dataset& dataset, Options settings, const Use& use);
 
+  /// Collective. Makes it this host's portion of a source; unless it `counts`, an empty one.
+  void join_hosts(const Hosts& hosts, bool counts = true);
   /// Copies the images to `device` if they qualify (store_images.h). Later loaders return views of them.
   void keep_images_on(Device device);
   [[nodiscard]] const LoaderSpec& samples() const noexcept { return samples_; }

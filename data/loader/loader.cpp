@@ -42,9 +42,12 @@ SamplerOptions pin_files(const Dataset& dataset, const LoaderSpec& spec, Sampler
 }
 
 Sampler make_sampler(const Dataset& dataset, const Options& settings, const LoaderSpec& spec,
-                     const LoaderOptions& options) {
-  SamplerOptions sampler = sampler_options(spec.samples, options);
+                     const LoaderOptions& options, const SourceSpec& source) {
+  const bool in_shards = source.portion.ranks > 0;
+  SamplerOptions sampler = sampler_options(in_shards ? source.samples : spec.samples, options);
   sampler.shuffle = settings.boolean("shuffle");
+  sampler.portion = source.portion;
+  sampler.steps = in_shards ? options.steps_per_epoch : 0;
   if (options.train && settings.text("sharding") == "files") sampler = pin_files(dataset, spec, sampler);
   return Sampler(sampler);
 }
@@ -92,7 +95,7 @@ DatasetLoader::DatasetLoader(LoaderSpec spec, const Sampler& sampler, const Load
 }
 
 std::unique_ptr<DatasetLoader> make_loader(const Dataset& dataset, const Options& settings,
-                                           const LoaderOptions& options) {
+                                           const LoaderOptions& options, const SourceSpec& source) {
   const std::shared_ptr<const Assembler> assembler = make_assembler(dataset, settings,
                                                                     {.train = options.train,
                                                                      .seed = options.seed,
@@ -104,7 +107,7 @@ std::unique_ptr<DatasetLoader> make_loader(const Dataset& dataset, const Options
   };
   const LoaderSpec spec = assembler->spec();
   return std::make_unique<DatasetLoader>(
-      spec, make_sampler(dataset, settings, spec, options), options,
+      spec, make_sampler(dataset, settings, spec, options, source), options,
       std::vector(static_cast<std::size_t>(settings.integer("threads")), reader));
 }
 

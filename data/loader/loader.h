@@ -70,8 +70,8 @@ class DatasetLoader final : public PrefetchingLoader {
 [[nodiscard]] LoaderSpec describe_samples(const Dataset& dataset, const Options& settings, bool train);
 
 /// The data set must outlive the loader. Throws Fault::config for an impossible combination (more shards than
-/// microbatches, ...).
+/// microbatches, ...). `source` matters only if it has a portion.
 [[nodiscard]] std::unique_ptr<DatasetLoader> make_loader(const Dataset& dataset, const Options& settings,
-                                                         const LoaderOptions& options);
+                                                         const LoaderOptions& options, const SourceSpec& source = {});
 
 }  // namespace lockstep::data

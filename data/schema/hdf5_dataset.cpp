@@ -178,6 +178,10 @@ void Hdf5Samples::note(const std::string& sentence) {
 }
 
 void Hdf5Samples::read(std::span<const std::int64_t> indices, SampleBuffers& into) const {
+  hosts_ != nullptr ? read_from_hosts(indices, into) : read_own(indices, into);
+}
+
+void Hdf5Samples::read_own(std::span<const std::int64_t> indices, SampleBuffers& into) const {
   if (open_) return read_files(indices, into);
   for (std::size_t tensor = 0; tensor < tensors_.size(); ++tensor) {
     if (into.tensors.at(tensor) != nullptr) read_tensor(tensor, indices, into.tensors[tensor]);
@@ -220,7 +224,7 @@ void Hdf5Samples::read_on_demand(std::vector<std::string> paths, PartOpener open
   for (TensorSpec& tensor : tensors_) tensor.missing = tensor.missing || is_float(tensor.dtype);
 }
 
-std::int64_t Hdf5Samples::scan_limit() const noexcept { return open_ ? kScannedFiles : size_; }
+std::int64_t Hdf5Samples::scan_limit() const noexcept { return open_ ? kScannedFiles : size(); }
 
 void Hdf5Samples::read_files(std::span<const std::int64_t> indices, SampleBuffers& into) const {
   for (std::size_t row = 0; row < indices.size(); ++row) {

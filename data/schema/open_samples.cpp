@@ -79,12 +79,16 @@ TargetInfo read_pairs(std::vector<SplitPart>& parts, const TensorPair& pair, con
               .first = settings.integer("first_label"),
               .input = find_tensor(parts.front(), pair.input)->spec.shape,
               .spatial_axes = static_cast<int>(settings.integer("spatial_axes")),
-              .always_i32 = settings.integer("sample_axes") == 0};
+              .always_i32 = settings.integer("sample_axes") == 0 || how.hosts != nullptr};
   if (how.trained != nullptr) question.trained_classes = how.trained->classes();
   if (how.trained != nullptr) question.names = list_items(how.trained->fact("class_names"), '\n');
   if (question.names.empty()) question.names = how.class_names;
+  if (how.hosts != nullptr) question.names = classes_of_hosts(targets, *how.hosts);
   TargetInfo answer = read_targets(targets, question);
   if (answer.count == 0) answer.count = stated_by(parts);
+  if (how.hosts != nullptr)
+    for (const std::string& count : how.hosts->gather(std::to_string(answer.count)))
+      answer.count = std::max<std::int64_t>(answer.count, std::stoll(count));
   question.kind = answer.classes ? Targets::classes : how.targets;
   question.names = answer.names;
   question.white = answer.white;
@@ -115,6 +119,7 @@ void decide_classes(Hdf5Samples& set, const TargetInfo& answer, int target, cons
   const auto names = answer.names.empty() ? settings.texts("class_names") : answer.names;
   if (!names.empty()) set.state("class_names", fmt::format("{}", fmt::join(names, "\n")));
   set.state("first_label", std::to_string(answer.first));
+  set.leave_hosts();
   if (how.check_labels && check_labels(set, target, classes, ignored)) set.state(kAllLabelsCount, "true");
 }
 
@@ -297,7 +302,9 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
   for (const std::string& note : notes) set->note(note);
   const std::optional<TensorPair>& pair = conversion.pair;
   if (conversion.boxes) conversion.boxes->describe(*set, split);
+  if (how.hosts != nullptr) set->join_hosts(*how.hosts);
   settle(*set, pair, answer, how);
+  set->leave_hosts();
   if (lead == 0) return set;
   const LeadOptions options{.input = pair ? tensor_index(*set, pair->input) : 0,
                             .target = pair ? tensor_index(*set, pair->target) : 0,

@@ -9,6 +9,7 @@
 
 #include "core/config/options.h"
 #include "data/dataset.h"
+#include "data/hosts.h"
 #include "data/io/globs.h"
 
 namespace lockstep::data {
@@ -50,6 +51,8 @@ struct ReadingOptions {
   std::string import_output = {};  ///< set by importers, which read in order: see SequentialReading
   std::vector<std::string> class_names = {};  ///< set by importers: those of the files, after merging
   bool detects = false;                       ///< the loss needs boxes
+  /// If the files are one host's shard: opening is collective, and classes and statistics are those of all.
+  const Hosts* hosts = nullptr;
 };
 
 /// Opens a split of HDF5 files or globs as one data set, in the order given. Files without the split are left

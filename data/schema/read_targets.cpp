@@ -11,6 +11,7 @@
 #include "data/elements.h"
 #include "data/schema/class_labels.h"
 #include "data/schema/converted_rows.h"
+#include "data/schema/files/file_survey.h"
 #include "data/schema/layout.h"
 #include "data/tensor_names.h"
 #include "data/text/label_text.h"
@@ -43,20 +44,24 @@ Names names_of(const StoredTensor& file) {
 }
 
 /// The classes of all files: in sorted order where every file sorts its own, else as they first appear.
-Names united(std::span<StoredTensor* const> files) {
-  const Names first = names_of(*files.front());
-  if (std::ranges::all_of(files, [&](const StoredTensor* file) { return names_of(*file) == first; }))
-    return first;  // two classes may have one name, as two of ImageNet's have
+Names united(const std::vector<Names>& files) {
+  if (std::ranges::count(files, files.front()) == std::ssize(files))
+    return files.front();  // two classes may have one name, as two of ImageNet's have
   Names all;
   bool sorted = true;
-  for (const StoredTensor* file : files) {
-    const Names own = names_of(*file);
+  for (const Names& own : files) {
     sorted = sorted && std::ranges::is_sorted(own);
     std::ranges::copy_if(own, std::back_inserter(all),
                          [&](const std::string& name) { return std::ranges::find(all, name) == all.end(); });
   }
   if (sorted) std::ranges::sort(all);
   return all;
+}
+
+Names united(std::span<StoredTensor* const> files) {
+  std::vector<Names> all;
+  for (const StoredTensor* file : files) all.push_back(names_of(*file));
+  return all.empty() ? Names() : united(all);
 }
 
 /// The classes of an HDF5 file are never merged, because existing runs depend on their numbers.
@@ -172,6 +177,13 @@ void read_all_as_numbers(std::span<StoredTensor* const> files) {
 }
 
 }  // namespace
+
+std::vector<std::string> classes_of_hosts(std::span<StoredTensor* const> files, const Hosts& hosts) {
+  std::vector<Names> all;
+  for (const std::string& packed : hosts.gather(pack_records(united(files)))) all.push_back(unpack_records(packed));
+  if (all[hosts.own] != united(all)) check_matchable(files);
+  return united(all);
+}
 
 TargetInfo read_targets(std::span<StoredTensor* const> files, const TargetRequest& question) {
   if (question.kind == Targets::numbers) read_all_as_numbers(files);

@@ -36,6 +36,9 @@ struct TargetInfo {
   std::int64_t white = 0;  ///< the stored value of class 1 in black-and-white masks; otherwise 0
 };
 
+/// Collective. The class names that the `files` of all hosts would have on one disk.
+[[nodiscard]] std::vector<std::string> classes_of_hosts(std::span<StoredTensor* const> files, const Hosts& hosts);
+
 /// Wraps the readers of `files` (one tensor per file) to produce the requested target type. Throws
 /// Fault::config if integers stored as floats could be either class labels or regression targets.
 [[nodiscard]] TargetInfo read_targets(std::span<StoredTensor* const> files, const TargetRequest& question);

@@ -244,6 +244,7 @@ bool needs_estimate(const Dataset& set, int input) {
 
 /// Whether the stored statistics describe other values than those that the model gets.
 bool are_outdated(const Dataset& set, const TensorSpec& spec, const Options& settings) {
+  if (!set.fact(kStatisticsOfAShard).empty()) return true;
   if (set.fact("mean").empty()) return false;
   const std::int64_t stated = std::ssize(numbers_in(set.fact("mean")));
   const bool is_reshaped = stated > 1 && stated == spec.shape.count() && spec.shape.rank() > 1 &&

@@ -7,6 +7,9 @@
 
 namespace lockstep::data {
 
+/// Metadata key: the hosts have stored different statistics.
+inline constexpr const char* kStatisticsOfAShard = "statistics_of_a_shard";
+
 /// Metadata key: targets are stored in their original units and loaded as (x - target_mean) /
 /// target_deviation. Without this key, a target_mean means that the stored targets are already standardised.
 inline constexpr const char* kNormaliseTarget = "normalise_target";

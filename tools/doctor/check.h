@@ -72,6 +72,7 @@ struct Job {
   std::string run_directory, scratch;
   Places places;
   double time_limit_s = kDoctorTimeLimit_s;
+  bool files_differ = false;  ///< between the hosts, as check_data() has found
 };
 
 struct Check {

@@ -20,6 +20,7 @@
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/graph_replica.h"
+#include "trainer/builtin/host_files.h"
 #include "trainer/builtin/training_data.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/setup/input_paths.h"
@@ -98,6 +99,14 @@ Feed module_rates(const Config& config, Device device, int rank, int ranks) {
 /// Collective. The file that rank 0 will generate when training starts; empty when there is none.
 std::string pending_file(Job& job) {
   return job.control.broadcast(job.world.rank() == 0 ? trainer::file_to_generate(job.config) : "");
+}
+
+/// Collective. Nothing if all hosts have equal copies of the files.
+std::optional<Finding> shards_of(Job& job) try {
+  const trainer::HostFiles files(job.config, job.control);
+  return files.notes().empty() ? std::nullopt : std::optional(Finding{.value = files.notes().front()});
+} catch (const Error& error) {
+  return Finding{.state = State::bad, .value = error.what(), .cure = error.hint()};
 }
 
 }  // namespace
@@ -189,12 +198,17 @@ Finding check_data(Job& job) {
     if (!setting.weights) std::ranges::transform(setting.paths, std::back_inserter(files), expand_path);
   std::erase(files, generated);
   if (files.empty() && !generated.empty()) return {.value = "training will generate '" + generated + "'"};
-  return assess_files(ask(job, CheckScope::nodes, [=] { return read_files(files); }), job.places);
+  const auto answers = ask(job, CheckScope::nodes, [=] { return read_files(files); });
+  const bool hangs = std::ranges::any_of(answers, &Answer<Files>::late);
+  const std::optional<Finding> found = hangs ? std::nullopt : shards_of(job);
+  job.files_differ = found.has_value();
+  return found ? *found : assess_files(answers, job.places);
 }
 
 Finding check_loader(Job& job) {
   if (!job.recipe) return {.value = "not checked: no config was given"};
   if (!pending_file(job).empty()) return {.value = "not measured: the data is not generated yet"};
+  if (job.files_differ) return {.value = "not measured: the hosts have different files"};
   const int rank = job.world.rank(), ranks = job.world.size();
   const Device device = own_device(job);
   if (!trainer::workload_of(job.config)->needs().builtin_kernels)

@@ -10,6 +10,7 @@
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/examples.h"
 #include "trainer/builtin/graph_replica.h"
+#include "trainer/builtin/host_files.h"
 #include "trainer/builtin/mean_teacher.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/builtin/shared_survey.h"
@@ -44,7 +45,7 @@ class BuiltinWorkload final : public ConfiguredWorkload {
     });
     return {.synchronised_norm =
                 declared && settings.boolean(kKey) ? "model." + model + "." + std::string(kKey) : "",
-            .rank_dependent_order = settings_.text("sharding") == "files" ? "data.sharding=files" : "",
+            .rank_dependent_order = shards("data") != nullptr ? "shards on the hosts" : settings_.text("sharding") == "files" ? "data.sharding=files" : "",
             .check = [&recipe = config()] {
               static_cast<void>(configured_model(recipe));
               static_cast<void>(uses_pseudo_labels(recipe));
@@ -53,18 +54,27 @@ class BuiltinWorkload final : public ConfiguredWorkload {
 
   [[nodiscard]] std::string survey(comm::Control& control, const std::string& resumed,
                                    const std::function<std::string()>& asked_to_stop) override {
+    files_.emplace(config(), control, resumed);
     return survey_.make(config(), control, resumed, asked_to_stop);
   }
 
   void open(comm::World& world, Device device) override {
     device_ = device;
-    stage_in_.emplace(config(), world);
-    train_set_ = open_dataset(stage_in_->config());
-    if (evaluates(config())) eval_set_ = open_evaluation_set(stage_in_->config(), *train_set_);
-    training_.emplace(training_source(config(), *train_set_)).keep_images_on(device);
-    if (eval_set_)
-      evaluation_.emplace(*eval_set_, settings_,
-                          data::DatasetSource::Use{.name = evaluation_name(config().section("eval"))});
+    const Config& own = files_ ? files_->config() : config();
+    stage_in_.emplace(own, world);
+    train_set_ = open_dataset(stage_in_->config(), shards("data"));
+    const bool own_files = !config().section("eval").texts("files").empty();
+    const data::Hosts* const evaluators = shards(own_files ? "eval" : "data");
+    if (evaluates(config()))
+      eval_set_ = evaluators != nullptr ? open_evaluation_shard(own, *train_set_, *evaluators, own_files)
+                                        : open_evaluation_set(stage_in_->config(), *train_set_);
+    training_.emplace(training_source(own, *train_set_)).keep_images_on(device);
+    if (shards("data") != nullptr) training_->join_hosts(*shards("data"));
+    if (!evaluates(config())) return;
+    // A host without evaluation samples runs empty microbatches, which are padded with training samples.
+    evaluation_.emplace(eval_set_ ? *eval_set_ : *train_set_, settings_,
+                        data::DatasetSource::Use{.name = evaluation_name(config().section("eval"))});
+    if (evaluators != nullptr) evaluation_->join_hosts(*evaluators, eval_set_ != nullptr);
   }
 
   [[nodiscard]] const data::DataSource& training_data() const override { return *training_; }
@@ -125,25 +135,31 @@ class BuiltinWorkload final : public ConfiguredWorkload {
 
   Messages start(const std::string& run_directory, int rank) override {
     if (rank == 0) survey_.store(run_directory);
+    if (rank == 0 && files_) files_->store(run_directory);
     if (rank == 0) write_saved_schema(run_directory, *train_set_, settings_);
     if (evaluation_) evaluation_->keep_images_on(device_);  // in the memory that training has left
     Messages messages = data_notes(*train_set_, eval_set_ ? *eval_set_ : *train_set_);
     messages.insert(messages.begin(), stage_in_->text());
+    if (files_) messages.insert(messages.begin(), files_->notes().begin(), files_->notes().end());
     if (const std::string& note = training_->samples().augment_note; !note.empty()) messages.push_back(note);
     messages.push_back(pseudo_label_warning(config(), *train_set_));
     return messages;
   }
 
   [[nodiscard]] std::unique_ptr<ExampleObserver> observe_examples(std::int64_t microbatches) const override {
+    if (!eval_set_) return nullptr;
     return std::make_unique<ExampleCollector>(*eval_set_, evaluation_->samples(), settings_, microbatches);
   }
 
  private:
+  [[nodiscard]] const data::Hosts* shards(const char* section) const { return files_ ? files_->shards(section) : nullptr; }
+
+  std::optional<HostFiles> files_;
   Options settings_;
   Device device_;
   SharedSurvey survey_;
   std::optional<StageIn> stage_in_;
-  std::unique_ptr<data::Dataset> train_set_, eval_set_;  ///< the latter is null with eval.split none
+  std::unique_ptr<data::Dataset> train_set_, eval_set_;  ///< the latter is null if this host evaluates nothing
   std::optional<data::DatasetSource> training_, evaluation_;
   const models::Graph* graph_ = nullptr;  ///< owned by the module
 };

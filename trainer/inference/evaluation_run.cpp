@@ -15,6 +15,7 @@
 #include "data/text/tokenizer.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/examples.h"
+#include "trainer/builtin/host_files.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/external/torch_model.h"
 #include "trainer/inference/next_token_model.h"
@@ -83,6 +84,11 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   workload->open_own_data(world, control);
   control.run_on_all([&] { own = workload->own_source(false); });
   if (own && !predictions.empty()) throw no_predictions();
+  const HostFiles files(config, control);
+  const bool reads_data = known == nullptr || config.section("eval").texts("files").empty();
+  if (files.shards("eval") != nullptr || (reads_data && files.shards("data") != nullptr))
+    throw Error(Fault::data, "`lockstep eval` needs all files on every host, but the hosts have shards",
+                "run it on one host, with --set eval.files=FILES");
   const auto dataset = own ? nullptr : open_evaluated(config, file, known);
   std::optional<data::DatasetSource> hdf5;
   if (dataset) {

@@ -101,6 +101,13 @@ BatchPlan plan_of(const Config& config, const data::DataSource& source, int rank
                                 source.spec().tail, [&](const data::Shard& shard, std::int64_t microbatch) {
                                   return source.steps_per_epoch(shard, microbatch);
                                 });
+  if (const std::int64_t most = source.spec().portion.most; most > 0) {
+    // Every rank has room for the busiest one's part of a step.
+    const auto parts = [](std::int64_t all, std::int64_t each) { return data::steps_of(all, each, data::Tail::wrap); };
+    const std::int64_t rows = parts(most, plan.steps_per_epoch), given = config.section("batch").integer("microbatch");
+    plan.shard = data::shard_of(rank, ranks, ranks * (given > 0 ? parts(rows, given) : 1));
+    plan.microbatch = parts(rows, plan.shard.count);
+  }
   plan.shard.rank = rank;
   plan.shard.ranks = ranks;
   return plan;
@@ -116,7 +123,8 @@ std::unique_ptr<data::Loader> open_training_loader(const Config& config, const d
        .tail = source.spec().tail,
        .train = true,
        .prefetch = data::LoaderOptions{}.prefetch + static_cast<int>(lookahead),
-       .allocate = [device](std::size_t bytes) { return allocate_staging(device, bytes); }});
+       .allocate = [device](std::size_t bytes) { return allocate_staging(device, bytes); },
+       .steps_per_epoch = plan.steps_per_epoch});
 }
 
 std::int64_t evaluation_microbatch(const Config& config) {

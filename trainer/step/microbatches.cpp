@@ -55,6 +55,7 @@ void Microbatches::feed(data::Loader& loader, std::int64_t step, FlatSpan ema) {
     feeds_.push_back(site_.compute.record());
   }
   first_position_ = batch.first_position;
+  rows_ = batch.rows;
   if (position_.span.count > 0) {
     site_.kernels.set_position(static_cast<std::int64_t*>(position_.span.data), first_position_,
                                site_.compute);
@@ -107,6 +108,7 @@ models::Pass Microbatches::pass_of(std::int64_t j, FlatSpan statistics) {
   pass.accumulate = !gradient_tree_ && j > 0;
   pass.trace = site_.trace;
   pass.first_sample = first_position_;
+  pass.rows = rows_;
   if (position_.span.count > 0) pass.first_sample_at = static_cast<const std::int64_t*>(position_.span.data);
   if (options_.rule.scaling.dynamic) pass.loss_scale = &agreement_.scalars()->loss_scale;
   pass.head_scales = head_scales_;

@@ -57,7 +57,7 @@ class Microbatches {
   /// In reproducible mode.
   std::unique_ptr<comm::TreeAccumulator> gradient_tree_, statistics_tree_;
   FlatArray position_;  ///< for CUDA graphs: one i64, the microbatch's first sample
-  std::int64_t first_position_ = 0;
+  std::int64_t first_position_ = 0, rows_ = -1;
   std::deque<Event> feeds_;
 };
 

@@ -22,9 +22,6 @@ namespace lockstep::data {
 namespace {
 
 constexpr std::size_t kAllKeptValues = 256 << 20;  ///< bytes of labels, over all files
-/// The attributes of groups whose values are compared between files. Others, such as a date, may differ.
-constexpr std::string_view kComparedAttributes[] = {"classes", "class_names", "mean",   "deviation",
-                                                    "table",   "tokenizer",   "sources"};
 
 template <class T>
 void put_number(std::string& record, T number) {
