@@ -43,8 +43,8 @@ constexpr Setting kOptions[] = {
      "network topology: full, fat_tree, dragonfly or torus, with optional settings, e.g. "
      "fat_tree:leaf=32,oversubscription=2"},
     {"schedule", SettingType::text, "",
-     "all-reduce algorithms to show: all, or a list such as ring,double_tree:segment=65536 (default: only "
-     "the fastest)"},
+     "all-reduce algorithms to show: all, or a list such as ring,double_tree:segment=65536 (default: that "
+     "of the config; with allreduce.name=auto, the fastest)"},
     {"mode", SettingType::text, "weak",
      "scaling mode: weak (every rank gets the batch) or strong (the batch is divided among the ranks)",
      "weak|strong"},
@@ -168,8 +168,7 @@ std::vector<std::string> source_notes(const ForecastSource& source) {
                     ".");
   const std::string link = source.measured_config.section("debug").text("link");
   if (!link.empty() && !source.measured.points.empty())
-    notes.push_back("The measurements are from a simulated link of " + link + " (debug.link)." +
-                    (source.measured.network ? "" : " To forecast for that link, add --link " + link + "."));
+    notes.push_back("The measurements are from a simulated link of " + link + " (debug.link).");
   std::erase_if(changes, [](const std::string& change) {
     return sets_key({change}, "batch.global") || sets_key({change}, "batch.per_rank");
   });
@@ -200,9 +199,12 @@ int run_forecast(Context& context) {
   const ForecastSource source = forecast_source(*words, mode);
   if (!source.script_study) load_python_model(context, source.config);
   const bool measured = !source.measured.points.empty();
-  const forecast::MachineOverrides overrides = machine_overrides(options, measured);
+  forecast::MachineOverrides overrides = machine_overrides(options, measured);
+  if (const std::string link = source.config.section("debug").text("link");
+      !link.empty() && !overrides.across)
+    overrides.across = comm::parse_link(link);
   const std::string named = options.text("schedule");
-  forecast::ScheduleChoice choice{.all = !named.empty(), .configured = measured && named.empty()};
+  forecast::ScheduleChoice choice{.all = !named.empty(), .configured = named.empty()};
   if (choice.all && named != "all") choice.names = comm::split_parts(named);
   const forecast::GivenSamples samples{shape_called(options.text("sample")), options.integer("classes")};
   forecast::StepLoad load = source.load(source.config, samples);

@@ -112,7 +112,7 @@ Pick Sampler::pick(std::int64_t step, std::int64_t j) const {
   const std::int64_t local_j = options_.local ? j - options_.shard.first : j;
   if (options_.local && (local_j < 0 || local_j >= options_.shard.count))
     throw Error(Fault::internal, fmt::format("microbatch {} is stored in the files of another rank", j));
-  const std::int64_t epoch = options_.train ? step / steps_ : 0;                  // an evaluation is one pass
+  const std::int64_t epoch = options_.train ? step / steps_ : 0;            // an evaluation is one pass
   std::int64_t first = (step - epoch * steps_) * per_step() + local_j * m;  // position in the epoch
   std::int64_t samples = options_.subset > 0 ? options_.subset : options_.samples, stored = options_.samples;
   Pick pick;
@@ -122,7 +122,8 @@ Pick Sampler::pick(std::int64_t step, std::int64_t j) const {
   const Portion& host = options_.portion;
   if (host.ranks > 0) {
     const std::int64_t each = options_.shard.count, count = (options_.train ? steps_ : 1) * host.ranks * each;
-    const std::int64_t turn = ((step - epoch * steps_) * host.ranks + host.index) * each + j - options_.shard.first;
+    const std::int64_t turn =
+        ((step - epoch * steps_) * host.ranks + host.index) * each + j - options_.shard.first;
     samples = options_.subset > 0 ? stratum_start(host.samples, stored, samples) : host.samples;
     first = stratum_start(turn, count, samples);
     pick.rows = turn < count ? stratum_start(turn + 1, count, samples) - first : 0;
@@ -135,10 +136,10 @@ Pick Sampler::pick(std::int64_t step, std::int64_t j) const {
   for (std::int64_t row = 0; row < m; ++row) {
     const std::int64_t position = first + row;
     const std::int64_t wrapped = position % samples;
-    const std::int64_t sample =
-        !options_.train    ? subset_sample(std::min(position, samples - 1), samples, stored)
-        : options_.shuffle ? order(wrapped)
-                           : wrapped;
+    const std::int64_t sample = !options_.train
+                                    ? subset_sample(std::min(position, samples - 1), samples, stored)
+                                : options_.shuffle ? order(wrapped)
+                                                   : wrapped;
     pick.samples[static_cast<std::size_t>(row)] = options_.begin + sample;
   }
   return pick;
@@ -147,7 +148,10 @@ Pick Sampler::pick(std::int64_t step, std::int64_t j) const {
 std::string Sampler::tail_note() const {
   if (!options_.train) return {};
   if (options_.portion.ranks > 0)
-    return fmt::format("an epoch has each of the {} samples once, whatever data.tail says; the busiest rank has {} of them, in microbatches of up to {}", options_.samples, options_.portion.most, options_.microbatch);
+    return fmt::format(
+        "an epoch has each of the {} samples once, whatever data.tail says; the busiest rank has {} of them, "
+        "in microbatches of up to {}",
+        options_.samples, options_.portion.most, options_.microbatch);
   const std::int64_t dealt = steps_ * per_step();
   if (dealt < options_.samples) {
     return fmt::format("dropping the last partial batch of each epoch ({} of {} samples{})",

@@ -101,7 +101,7 @@ struct LoaderOptions {
   std::shared_ptr<const StoredImages> images = {};
   /// Allocates the tensors, for example in pinned memory; empty: plain host memory.
   std::function<Memory(std::size_t)> allocate = {};
-  std::int64_t subset = 0;  ///< see SamplerOptions
+  std::int64_t subset = 0;           ///< see SamplerOptions
   std::int64_t steps_per_epoch = 0;  ///< needed for data in shards
 };
 

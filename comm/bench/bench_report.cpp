@@ -28,6 +28,12 @@ constexpr std::string_view kCopy = "copy";
 std::string bench_table(const World& world, const std::vector<AllreduceRow>& rows) {
   const bool beside = !rows.empty() && best_of(rows, rows.front().bytes, kCopy) > 0;
   const std::string more = beside ? fmt::format(" {:>7} {:>7}", "x mpi", "of copy") : "";
+  // Slow links are sold in bits per second. The last size is the largest.
+  const bool is_slow = std::ranges::any_of(rows, [&](const AllreduceRow& row) {
+    return row.bytes == rows.back().bytes && row.bytes >= 1 << 16 && row.algbw < 1e8;
+  });
+  const char* const unit = is_slow ? "(Mbit/s)" : "(GB/s)";
+  const double scale = is_slow ? 8e-6 : 1e-9;
   std::string text =
       fmt::format("# all-reduce: {} ranks, {}, rank 0 on {}, where {} rank(s) share {} processors\n",
                   world.size(), world.description(), world.host(), world.local_size(), world.processors());
@@ -35,18 +41,18 @@ std::string bench_table(const World& world, const std::vector<AllreduceRow>& row
   text +=
       fmt::format("#{:>11} {:>12} {:>6}  {:<26} {:>12} {:>12} {:>7} {:>9} {:>9}{} {:>7}\n", "size", "count",
                   "type", "algorithm", "time", "min", "spread", "algbw", "busbw", more, "#wrong");
-  text += fmt::format("#{:>11} {:>12} {:>6}  {:<26} {:>12} {:>12} {:>7} {:>9} {:>9}{} {:>7}\n", "(B)",
-                      "(elements)", "", "", "(us)", "(us)", "(%)", "(GB/s)", "(GB/s)",
-                      std::string(more.size(), ' '), "");
+  text +=
+      fmt::format("#{:>11} {:>12} {:>6}  {:<26} {:>12} {:>12} {:>7} {:>9} {:>9}{} {:>7}\n", "(B)",
+                  "(elements)", "", "", "(us)", "(us)", "(%)", unit, unit, std::string(more.size(), ' '), "");
   for (const AllreduceRow& row : rows) {
     const std::string ratios =
         beside ? fmt::format(" {:>7.2f} {:>7.2f}", best_of(rows, row.bytes, kLibrary) / row.min_s,
                              best_of(rows, row.bytes, kCopy) / row.min_s)
                : "";
-    text +=
-        fmt::format(" {:>11} {:>12} {:>6}  {:<26} {:>12.1f} {:>12.1f} {:>7.1f} {:>9.3f} {:>9.3f}{} {:>7}\n",
-                    row.bytes, row.count, name_of(row.dtype), row.schedule, row.median_s * 1e6,
-                    row.min_s * 1e6, row.spread * 100, row.algbw / 1e9, row.busbw / 1e9, ratios, row.wrong);
+    text += fmt::format(
+        " {:>11} {:>12} {:>6}  {:<26} {:>12.1f} {:>12.1f} {:>7.1f} {:>9.3f} {:>9.3f}{} {:>7}\n", row.bytes,
+        row.count, name_of(row.dtype), row.schedule, row.median_s * 1e6, row.min_s * 1e6, row.spread * 100,
+        row.algbw * scale, row.busbw * scale, ratios, row.wrong);
   }
   return text;
 }

@@ -35,10 +35,13 @@ DatasetSource::DatasetSource(const Dataset& dataset, Options settings, const Use
 
 void DatasetSource::join_hosts(const Hosts& hosts, bool counts) {
   hosts.require_same(dataset_.files().front().path,
-                     "targets " + samples_.target.text() + " of the classes " + join_texts(class_names(spec_.features.back()), ", "),
+                     "targets " + samples_.target.text() + " of the classes " +
+                         join_texts(class_names(spec_.features.back()), ", "),
                      "import all samples together, and divide them with --samples-per-file");
-  Portion& own = spec_.portion = {.index = hosts.index, .ranks = hosts.ranks, .samples = counts ? samples_.samples : 0};
-  const std::vector<std::string> samples = hosts.gather(std::to_string(own.samples)), ranks = hosts.gather(std::to_string(own.ranks));
+  Portion& own =
+      spec_.portion = {.index = hosts.index, .ranks = hosts.ranks, .samples = counts ? samples_.samples : 0};
+  const std::vector<std::string> samples = hosts.gather(std::to_string(own.samples)),
+                                 ranks = hosts.gather(std::to_string(own.ranks));
   spec_.samples = 0;
   for (std::size_t host = 0; host < samples.size(); ++host) {
     if (host == hosts.own) own.first = spec_.samples;

@@ -72,6 +72,7 @@ class DatasetLoader final : public PrefetchingLoader {
 /// The data set must outlive the loader. Throws Fault::config for an impossible combination (more shards than
 /// microbatches, ...). `source` matters only if it has a portion.
 [[nodiscard]] std::unique_ptr<DatasetLoader> make_loader(const Dataset& dataset, const Options& settings,
-                                                         const LoaderOptions& options, const SourceSpec& source = {});
+                                                         const LoaderOptions& options,
+                                                         const SourceSpec& source = {});
 
 }  // namespace lockstep::data

@@ -55,10 +55,14 @@ class Hdf5Samples final : public Dataset {
   /// Adds to notes(), ignoring duplicates and empty strings.
   void note(const std::string& sentence);
 
-  [[nodiscard]] std::int64_t size() const noexcept override { return hosts_ != nullptr ? all_samples_ : size_; }
+  [[nodiscard]] std::int64_t size() const noexcept override {
+    return hosts_ != nullptr ? all_samples_ : size_;
+  }
   [[nodiscard]] std::int64_t scan_limit() const noexcept override;
   [[nodiscard]] std::span<const TensorSpec> sample() const noexcept override { return tensors_; }
-  [[nodiscard]] std::span<const FileRange> files() const noexcept override { return hosts_ != nullptr ? all_files_ : ranges_; }
+  [[nodiscard]] std::span<const FileRange> files() const noexcept override {
+    return hosts_ != nullptr ? all_files_ : ranges_;
+  }
   [[nodiscard]] std::span<const std::string> notes() const noexcept override { return notes_; }
   void read(std::span<const std::int64_t> indices, SampleBuffers& into) const override;
   [[nodiscard]] std::string fact(std::string_view key) const override;

@@ -21,7 +21,9 @@ void Hosts::require_same(const std::string& path, const std::string& what, const
   for (std::size_t host = 0; host < all.size(); ++host)
     if (all[host] != all[0])
       throw Error(Fault::data,
-                  fmt::format("the shards do not fit together: '{}' has {}, but '{}' has {}", paths[0], all[0], paths[host], all[host]), hint);
+                  fmt::format("the shards do not fit together: '{}' has {}, but '{}' has {}", paths[0],
+                              all[0], paths[host], all[host]),
+                  hint);
 }
 
 void Hdf5Samples::join_hosts(const Hosts& hosts) {
@@ -30,7 +32,8 @@ void Hdf5Samples::join_hosts(const Hosts& hosts) {
   for (const TensorSpec& tensor : tensors_) {
     if (!tensor.boxes) tensors += ", " + tensor.text() + (tensor.units.empty() ? "" : " in " + tensor.units);
     for (const Coordinate& each : tensor.grid ? tensor.grid->coordinates : std::vector<Coordinate>())
-      if (!each.values.empty() && each.role != "time") tensors += fmt::format(", {} from {:g} to {:g}", each.name, each.values.front(), each.values.back());
+      if (!each.values.empty() && each.role != "time")
+        tensors += fmt::format(", {} from {:g} to {:g}", each.name, each.values.front(), each.values.back());
   }
   if (fact(kNormaliseTarget).empty() && !fact("target_mean").empty())
     tensors += ", targets standardised with a mean of " + fact("target_mean");
@@ -39,7 +42,8 @@ void Hdf5Samples::join_hosts(const Hosts& hosts) {
   require_same_tokens({path, fact("tokenizer")}, {first, hosts.gather(fact("tokenizer")).front()});
   require_same_columns({path, fact("table")}, {first, hosts.gather(fact("table")).front()});
   require_same_sources({path, fact("sources")}, {first, hosts.gather(fact("sources")).front()});
-  for (const std::string key : {"mean", "deviation", "mean_of", "std", "format", "table", kNormaliseTarget, "target_mean", "target_deviation"}) {
+  for (const std::string key : {"mean", "deviation", "mean_of", "std", "format", "table", kNormaliseTarget,
+                                "target_mean", "target_deviation"}) {
     const std::vector<std::string> all = hosts.gather(fact(key));
     const bool differs = std::ranges::count(all, all.front()) < std::ssize(all);
     state(key, differs && key == "target_mean" ? "" : all.front());
@@ -51,7 +55,8 @@ void Hdf5Samples::join_hosts(const Hosts& hosts) {
     host_starts_.push_back(all_samples_);
     const std::vector<std::string> items = unpack_records(packed);
     for (std::size_t i = 0; i < items.size(); i += 2)
-      all_samples_ += all_files_.emplace_back(FileRange{items[i], all_samples_, std::stoll(items[i + 1])}).count;
+      all_samples_ +=
+          all_files_.emplace_back(FileRange{items[i], all_samples_, std::stoll(items[i + 1])}).count;
   }
   hosts_ = &hosts;
 }

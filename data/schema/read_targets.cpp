@@ -180,7 +180,8 @@ void read_all_as_numbers(std::span<StoredTensor* const> files) {
 
 std::vector<std::string> classes_of_hosts(std::span<StoredTensor* const> files, const Hosts& hosts) {
   std::vector<Names> all;
-  for (const std::string& packed : hosts.gather(pack_records(united(files)))) all.push_back(unpack_records(packed));
+  for (const std::string& packed : hosts.gather(pack_records(united(files))))
+    all.push_back(unpack_records(packed));
   if (all[hosts.own] != united(all)) check_matchable(files);
   return united(all);
 }

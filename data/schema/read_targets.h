@@ -37,7 +37,8 @@ struct TargetInfo {
 };
 
 /// Collective. The class names that the `files` of all hosts would have on one disk.
-[[nodiscard]] std::vector<std::string> classes_of_hosts(std::span<StoredTensor* const> files, const Hosts& hosts);
+[[nodiscard]] std::vector<std::string> classes_of_hosts(std::span<StoredTensor* const> files,
+                                                        const Hosts& hosts);
 
 /// Wraps the readers of `files` (one tensor per file) to produce the requested target type. Throws
 /// Fault::config if integers stored as floats could be either class labels or regression targets.

@@ -74,7 +74,8 @@ void CellReader::read_quoted(std::string& cell, std::size_t column) {
 void CellReader::read_cell(std::string& cell, std::size_t column) {
   cell.clear();
   skip_blanks();
-  if (column == 0 && more() && buffer_[at_] != '#' && buffer_[at_] != '\n') in_comments_ = false;
+  if (column == 0 && more() && buffer_[at_] != '#' && buffer_[at_] != '%' && buffer_[at_] != '\n')
+    in_comments_ = false;
   if (!at_stop() && buffer_[at_] == '"') read_quoted(cell, column);
   if (at_stop()) return;
   const std::array<char, 4> stops{delimiter_, '\n', delimiter_ == ' ' ? '\t' : '\0', '\0'};

@@ -21,7 +21,8 @@ class CellReader {
   [[nodiscard]] bool next(std::vector<std::string>& cells);
   /// The 1-based number of the row last returned by next().
   [[nodiscard]] std::int64_t row() const noexcept { return row_; }
-  /// Whether that row and all before it are blank or begin with '#'. Quotes need not be balanced there.
+  /// Whether that row and all before it are blank or begin with '#' or '%'. Quotes need not be balanced
+  /// there.
   [[nodiscard]] bool in_comments() const noexcept { return in_comments_; }
 
  private:

@@ -132,7 +132,8 @@ Sight look(const std::string& path, const std::string& encoding, char delimiter,
     const bool is_ordinary =
         row.size() == sight.width && row.front().size() > 1 && row.front()[1] != '#' && row.front()[1] != ' ';
     if (!is_ordinary && !is_blank(row)) sight.comments = i + 1;
-    if (delimiter == ' ' && row.size() > sight.width && row.front().ends_with('#')) row.erase(row.begin());
+    if (delimiter == ' ' && row.size() > sight.width && (row.front().ends_with('#') || row.front() == "%"))
+      row.erase(row.begin());
   }
   find_named_row(sight, wanted);
   return sight;
@@ -277,7 +278,8 @@ TableRows::TableRows(const std::string& path, const TableFormat& form, const Tab
       reader_(path, form.encoding, layout.delimiter),
       skipped_(std::max(layout.header_row, layout.comments)),
       names_(layout.names),
-      form_(form) {
+      form_(form),
+      is_aligned_(layout.delimiter == ' ') {
   if (!layout.is_json) return;
   json_.emplace(path, form.encoding);
   for (const std::string& name : names_) column_of_key_.emplace(name, column_of_key_.size());
@@ -296,9 +298,18 @@ bool TableRows::next_record(std::vector<std::string>& cells) {
 bool TableRows::next(std::vector<std::string>& cells) {
   if (!(json_ ? next_record(cells) : next_line(cells))) return false;
   const char decimal = form_.decimal == "comma" ? ',' : '.';
-  for (const std::string& code : form_.missing)
-    for (const auto number = preferred_number(code, '.'); std::string & cell : cells)
-      if (cell == code || (number && preferred_number(unpadded_cell(cell), decimal) == number)) cell.clear();
+  for (const std::string& given : form_.missing) {
+    const std::size_t equals = given.rfind('=');
+    const std::size_t column =
+        equals == std::string::npos ? cells.size() : index_.find(given.substr(0, equals));
+    const std::string code = column < cells.size() ? given.substr(equals + 1) : given;
+    for (const auto number = preferred_number(code, '.');
+         std::string & cell : column < cells.size() ? std::span(cells).subspan(column, 1) : std::span(cells))
+      if (cell == code || (number && preferred_number(unpadded_cell(cell), decimal) == number)) {
+        cell.clear();
+        unused_codes_.erase(given);
+      }
+  }
   return true;
 }
 
@@ -308,6 +319,12 @@ bool TableRows::next_line(std::vector<std::string>& cells) {
     while (cells.size() > names_.size() && cells.back().empty()) cells.pop_back();
     if (cells.size() == names_.size()) return true;
     const bool shorter = cells.size() < names_.size();
+    if (shorter && is_aligned_)
+      throw Error(Fault::data,
+                  fmt::format("'{}', row {}: {} cells, but the table has {} columns; with spaces as the "
+                              "delimiter, a blank cell cannot be located",
+                              path_, row(), cells.size(), names_.size()),
+                  "write NA in blank cells, and remove totals or comments below the table");
     throw Error(
         Fault::data,
         fmt::format("'{}', row {}: {} cells, but the table has {} columns{}", path_, row(), cells.size(),

@@ -5,6 +5,7 @@
 #include <array>
 #include <cstdint>
 #include <optional>
+#include <set>
 #include <string>
 #include <unordered_map>
 #include <vector>
@@ -21,7 +22,7 @@ struct TableFormat {
   std::string header = "auto";            ///< or yes, no
   std::string decimal = "auto";           ///< or point, comma
   std::string last_row = "sample";        ///< what the last rows hold: "sample", "totals" or "auto"
-  std::vector<std::string> missing = {};  ///< codes of missing values; a number matches in any spelling
+  std::vector<std::string> missing = {};  ///< CODE or COLUMN=CODE; a number matches in any spelling
   bool may_have_one_column = false;       ///< then spaces are no evidence of columns
 };
 
@@ -63,6 +64,8 @@ class TableRows {
   /// throws Fault::data, with row and column, for a row that is too short or too long.
   [[nodiscard]] bool next(std::vector<std::string>& cells);
   [[nodiscard]] std::int64_t row() const noexcept { return json_ ? json_->row() : reader_.row(); }
+  /// The codes of `form.missing` that no cell has had so far.
+  [[nodiscard]] const std::set<std::string>& unused_codes() const noexcept { return unused_codes_; }
 
  private:
   [[nodiscard]] bool next_record(std::vector<std::string>& cells);
@@ -75,6 +78,9 @@ class TableRows {
   std::int64_t skipped_;
   std::vector<std::string> names_;
   TableFormat form_;
+  ColumnIndex index_ = ColumnIndex(names_);
+  std::set<std::string> unused_codes_{form_.missing.begin(), form_.missing.end()};
+  bool is_aligned_;
 };
 
 }  // namespace lockstep::data

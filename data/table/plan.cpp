@@ -80,6 +80,8 @@ class TablePlan {
         notes_.push_back(fmt::format("column '{}' is dropped: {}", dropped.back(), why));
     }
     note_far_values();
+    for (const std::string& code : survey_.unused_codes)
+      notes_.push_back(fmt::format("--missing {} has no effect: no cell matches it", code));
     if (dropped.size() > kMostDropNotes)
       notes_.push_back(fmt::format("{} of the {} columns are dropped; the last is '{}'", dropped.size(),
                                    survey_.columns.size(), dropped.back()));
@@ -300,8 +302,10 @@ class TablePlan {
       throw Error(Fault::data, fmt::format("'{}': the target '{}' {}", survey_.path, column.name, why), hint);
     };
     if (wishes_.task == "numbers" && target.decimal == '\0')
-      refuse(fmt::format("contains text such as '{}', not numbers", excerpt(target.words.front())),
-             "omit --task numbers, or select another column with --target");
+      refuse(fmt::format("contains text such as '{}', not numbers",
+                         column.point.odd_row > 0 ? column.point.odd : excerpt(target.words.front())),
+             "omit --task numbers, declare a mark of missing values with --missing, or select another column "
+             "with --target");
     if (column.texts.size() > kMostTexts)
       refuse(fmt::format("has more than {} distinct values, too many for classification", kMostTexts),
              "select another column with --target");

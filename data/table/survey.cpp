@@ -116,14 +116,21 @@ char TableSurvey::decimal_of(std::size_t column, char expected) const {
   if (comma && told != '.') return ',';
   const NumberSurvey& nearer = cells.point.count >= cells.comma.count ? cells.point : cells.comma;
   const NumberSurvey& numbers = told == '.' ? cells.point : told == ',' ? cells.comma : nearer;
-  if (nearer.count * 2 < cells.cells || cells.cells == 0) return '\0';
+  // However many cells have a mark such as "M", the values of such a column are mostly numbers.
+  constexpr std::ptrdiff_t kMostMarks = 3, kFewestNumbers = 10;
+  const auto marks = std::ranges::count_if(
+      cells.texts, [](const std::string& text) { return !number_in(text, '.') && !number_in(text, ','); });
+  const bool has_marks = marks <= kMostMarks && std::ssize(cells.texts) - marks >= kFewestNumbers;
+  if ((nearer.count * 2 < cells.cells && !has_marks) || cells.cells == 0) return '\0';
   throw Error(
       Fault::data,
       fmt::format(
           "'{}', row {}, column '{}': '{}' is not a number, but {} of the column's {} cells are numeric",
           path, numbers.odd_row, cells.name, numbers.odd, numbers.count, cells.cells),
-      "correct or clear the cell, or import with --categories COLUMN to treat the column as categorical or "
-      "--leave-out COLUMN to drop it");
+      fmt::format("if it marks missing values, import with --missing '{}={}'; otherwise correct the cell, or "
+                  "import with --categories COLUMN to treat the column as categorical or "
+                  "--leave-out COLUMN to drop it",
+                  cells.name, numbers.odd));
 }
 
 TableSurvey survey_table(const std::string& path, const TableFormat& form,
@@ -149,6 +156,7 @@ TableSurvey survey_table(const std::string& path, const TableFormat& form,
   }
   while (!last.empty() && !is_summary(survey, last)) add_first();
   for (const NumberedRow& row : last) survey.summary_rows.push_back(row.number);
+  survey.unused_codes = rows.unused_codes();
   survey.proven_decimal = proven_decimal(survey.columns);
   if (form.missing.empty() || survey.form.decimal != "auto" || survey.proven_decimal != ',') return survey;
   survey.form.decimal = "comma";  // which decides whether "999,000" is the code 999

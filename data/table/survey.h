@@ -54,6 +54,7 @@ struct TableSurvey {
   std::vector<ColumnSurvey> columns;
   std::int64_t rows = 0;
   std::vector<std::int64_t> summary_rows = {};  ///< the last rows, if they are left out as totals
+  std::set<std::string> unused_codes = {};      ///< of `form.missing`
   ColumnIndex index = ColumnIndex(layout.names);
   char proven_decimal = '\0';  ///< of the columns that can be read in one way only; 0: none, or they disagree
 

@@ -426,3 +426,13 @@ import torch
     """
     scripts.write(DDP_SCRIPT, compares)
     scripts.run("--set=compress.name=methods/signs/vote.py:Vote", ranks=3)
+
+
+def test_misspelt_aggregate_is_named(capsys):
+    from lockstep._base.compressor_classes import register
+
+    methods = dict(compress=print, decompress=print, agregate=print)
+    register(type("Right", (), {**methods, "aggregate": print}))
+    assert capsys.readouterr().err == ""
+    register(type("Misspelt", (), methods))
+    assert "'agregate' of Misspelt; did you mean 'aggregate'?" in capsys.readouterr().err

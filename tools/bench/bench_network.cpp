@@ -59,7 +59,7 @@ class NetworkBench {
     const TimedSize small = time_add(kSmallBuffer);
     times.add_s_per_byte = marginal_s_per_byte(small, time_add(kLargeBuffer));
     for (const std::string& name : std::set<std::string>{"bf16", "int8", config_.part_name("compress")})
-      if (name != "none" && name != "auto") add_codec(name, times);
+      if (name != "none") add_codec(name == "auto" ? "int4" : name, times);
     return times;
   }
 

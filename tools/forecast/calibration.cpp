@@ -98,6 +98,16 @@ double jitter_from_quantiles(double median, double p95) {
   return std::clamp((p95 / median - 1) / kP95, 0.0, 1.0);
 }
 
+std::optional<bench::NetworkTimes> merged_network(const Calibration& calibration) {
+  std::optional<bench::NetworkTimes> merged;
+  for (bench::NetworkTimes network : calibration.networks) {
+    if (merged && network.inside.swaps.empty()) network.inside = merged->inside;
+    if (merged && network.across.swaps.empty()) network.across = merged->across;
+    merged = std::move(network);
+  }
+  return merged;
+}
+
 FittedLink fit_link(const bench::LinkTimes& times) {
   const auto& [last, last_s] = times.swaps.back();
   const auto& [before, before_s] = *(times.swaps.end() - 3);

@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -43,6 +44,8 @@ struct Calibration {
 
 /// Empty if `folder` has no calibration.json. Throws Fault::config if the file is invalid.
 [[nodiscard]] Calibration read_calibration(const std::string& folder);
+/// Each link from the largest measurement that has it; none without any.
+[[nodiscard]] std::optional<bench::NetworkTimes> merged_network(const Calibration& calibration);
 /// Replaces the file atomically. Throws Fault::config if it cannot be written.
 void save_calibration(const Calibration& calibration, const std::string& folder);
 

@@ -7,6 +7,7 @@
 #include <numbers>
 
 #include "comm/link_text.h"
+#include "trainer/setup/parts.h"
 #include "trainer/setup/synchronisation.h"
 
 namespace lockstep::forecast {
@@ -76,7 +77,7 @@ ForecastRow Forecaster::hold_out(const StepLoad& load) const {
   const MeasuredPoint& largest = measured_.points.back();
   // The measured machine, not the one that the user asks about.
   MachineOverrides same{.ranks_per_node = ranks_on_node(largest, fitted_.ranks_per_node)};
-  if (!link_measured()) same.across = overrides_.across;
+  if (!link_measured() && !stated_) same.across = overrides_.across;
   if (!measured_.network || measured_.network->inside.swaps.empty()) same.inside = overrides_.inside;
   StepLoad then = load;
   then.batch = largest.batch;
@@ -94,6 +95,15 @@ Forecaster::Forecaster(FitOnly, const StepLoad& load, Measurements measured, Mac
                     measured_.parameters, load.parameters, load.note.empty() ? "" : " (" + load.note + ")"),
         "run the command where the measurement was started, or use --set data.files=FILE, or --sample and "
         "--classes");
+  if (const comm::LinkSimulation stated = trainer::link_simulation(load.config->untracked());
+      !stated.link.empty()) {
+    // A simulated link is known exactly, whereas its measurement includes the machine's load.
+    stated_ = comm::parse_link(stated.link);
+    if (measured_.network) measured_.network->across = {}, measured_.network->all_reduce_s = 0;
+    if (measured_.points.empty() && !overrides_.ranks_per_node)
+      overrides_.ranks_per_node = stated.ranks_per_node;
+    if (!overrides_.across) overrides_.across = stated_;
+  }
   fit_network();
   if (measured_.points.empty()) return;
   fit_compute(load);
@@ -118,7 +128,7 @@ int Forecaster::ranks_on_node(const MeasuredPoint& point, int otherwise) const {
 
 /// A link that was not measured is the user's, or else the default.
 void Forecaster::fit_network() {
-  fitted_.across = overrides_.across.value_or(comm::parse_link(kAssumedLink));
+  fitted_.across = stated_.value_or(overrides_.across.value_or(comm::parse_link(kAssumedLink)));
   fitted_.inside = overrides_.inside.value_or(comm::parse_link(kAssumedInside));
   fitted_.ranks_per_node = overrides_.ranks_per_node.value_or(1);
   if (!measured_.points.empty())

@@ -85,7 +85,8 @@ class Forecaster {
 
   Measurements measured_;
   MachineOverrides overrides_;
-  Machine fitted_;  ///< as measured; its curve is in seconds
+  std::optional<comm::Line> stated_;  ///< by debug.link
+  Machine fitted_;                    ///< as measured; its curve is in seconds
   std::vector<PointCheck> checks_;
   std::optional<PointCheck> held_out_;  ///< needs two measured points
 };

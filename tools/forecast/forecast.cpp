@@ -21,8 +21,14 @@ namespace {
 /// Unless named, only those that send messages: the others reduce in shared memory or in a library.
 std::vector<comm::BenchSchedule> candidates(const StepLoad& load, const Machine& machine, int ranks,
                                             const ScheduleChoice& choice) {
-  if (choice.configured && load.config->part_name("allreduce") != "auto")
-    return {configured_schedule(load, machine, ranks)};
+  if (choice.configured && load.config->part_name("allreduce") != "auto") {
+    const comm::BenchSchedule own = configured_schedule(load, machine, ranks);
+    const bool is_nccl = load.config->part_name("transport") == "nccl" || trainer::wants_gpu(*load.config);
+    if (!own.schedule->library() || !is_nccl) return {own};
+    // NCCL selects between these two.
+    return {{"nccl:ring", comm::schedule_called("ring")},
+            {"nccl:double_tree", comm::schedule_called("double_tree")}};
+  }
   std::vector<comm::BenchSchedule> all = comm::bench_schedules(choice.names);
   if (choice.names.empty())
     std::erase_if(all, [](const auto& each) { return each.schedule->library() || each.schedule->shared(); });
@@ -52,6 +58,20 @@ std::vector<Candidate> in_order_of_bounds(StepModel& model,
   throw Error(Fault::config,
               "simulating these all-reduce algorithms at this many ranks needs too much memory",
               "choose ring or halving_doubling, or let the forecast select the algorithm");
+}
+
+/// Replaces uncompressed `rows` with those of each further level that shortens the step by 5 %.
+void select_level(const StepLoad& load, const Machine& machine, const ScheduleChoice& choice,
+                  std::vector<ForecastRow>& rows) {
+  constexpr double kWorthwhile = 1.05;
+  for (ForecastRow& row : rows) row.level = "none";
+  for (StepLoad level : load.levels) {
+    level.batch = load.batch;
+    const std::vector<ForecastRow> own = forecast(level, machine, rows.front().ranks, choice);
+    if (kWorthwhile * own.front().step_s > rows.front().step_s) continue;
+    rows = own;
+    for (ForecastRow& row : rows) row.level = level.compressor;
+  }
 }
 
 }  // namespace
@@ -85,6 +105,9 @@ std::vector<std::string> batch_notes(const StepLoad& load, const std::vector<For
   std::vector<std::string> notes;
   int last = 0;
   for (const ForecastRow& row : rows) {
+    if (!row.level.empty() && (&row == rows.data() || (&row - 1)->level != row.level))
+      notes.push_back(
+          fmt::format("From {} ranks on, compress.name=auto is simulated as {}.", row.ranks, row.level));
     const bool trains =
         load.microbatch > 0 ? row.batch / load.microbatch >= row.workers : row.batch % row.workers == 0;
     if (!trains && row.ranks != std::exchange(last, row.ranks))
@@ -122,6 +145,7 @@ std::vector<ForecastRow> forecast(const StepLoad& load, const Machine& machine, 
   }
   std::ranges::stable_sort(rows, {}, &ForecastRow::step_s);
   if (!choice.all) rows.resize(1);
+  if (!load.levels.empty()) select_level(load, machine, choice, rows);
   return rows;
 }
 

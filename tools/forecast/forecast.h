@@ -60,6 +60,7 @@ struct ForecastRow {
   double unexplained_s = 0;                  ///< part of exposed_s that was measured but is not simulated
   double speedup_low = 0, speedup_high = 0;  ///< 0: no range
   bool encoding_unknown = false;             ///< the compressor was not timed
+  std::string level = {};                    ///< that compress.name=auto is expected to select
 };
 
 /// Which all-reduce algorithms to report.

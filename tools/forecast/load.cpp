@@ -6,6 +6,7 @@
 #include <string>
 
 #include "comm/buckets.h"
+#include "comm/compress/auto_choice.h"
 #include "core/dtype.h"
 #include "trainer/builtin/training_data.h"
 #include "trainer/recipe/recipe.h"
@@ -58,7 +59,18 @@ double count_flops(const Config& config, std::int64_t microbatch) {
   return timeline_of(config, {}, microbatch).flops / static_cast<double>(microbatch);
 }
 
+StepLoad load_of_levels(const Config& config, std::size_t levels,
+                        const std::function<StepLoad(const Config&)>& make) {
+  StepLoad load = make(config.with({"compress.name=none"}));
+  for (std::size_t level = 1; level < levels; ++level)
+    load.levels.push_back(make(config.with({std::string("compress.name=") + comm::kAutoLevels.at(level)})));
+  return load;
+}
+
 StepLoad load_of(const Config& config, const GivenSamples& given) {
+  if (config.part_name("compress") == "auto")  // its last level needs the audit of a script
+    return load_of_levels(config, comm::kAutoLevels.size() - 1,
+                          [&](const Config& level) { return load_of(level, given); });
   const trainer::RunPlan plan = trainer::plan_run(config, {});
   const ModelTimeline model = timeline_of(config, given, kPlannedSamples);
   const SlotLayout& all = model.spec.parameters;

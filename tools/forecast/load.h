@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <string>
 #include <vector>
@@ -33,15 +34,20 @@ struct StepLoad {
 
   /// The synchronisation rule and the all-reduce algorithm depend on the number of ranks.
   std::shared_ptr<const Config> config;
-  SlotLayout layout;           ///< of the trainable parameters
-  double buffer_bytes = 0;     ///< of the running statistics
-  std::string compressor;      ///< empty: none
-  comm::MessagePlan message;   ///< of all parameters; zero under rules that all-reduce gradients only
-  bool batch_is_known = true;  ///< false: `batch` is only proportional to that of a script
+  SlotLayout layout;                  ///< of the trainable parameters
+  double buffer_bytes = 0;            ///< of the running statistics
+  std::string compressor;             ///< empty: none
+  comm::MessagePlan message;          ///< of all parameters; zero under rules that all-reduce gradients only
+  bool batch_is_known = true;         ///< false: `batch` is only proportional to that of a script
+  std::vector<StepLoad> levels = {};  ///< with compress.name=auto: the lossy ones, the mildest first
 };
 
 /// The model's shapes follow from its samples. Throws Error as training would.
 [[nodiscard]] StepLoad load_of(const Config& config, const GivenSamples& given = {});
+/// For compress.name=auto: the load that `make` gives without compression, with those of the first `levels`
+/// of comm::kAutoLevels.
+[[nodiscard]] StepLoad load_of_levels(const Config& config, std::size_t levels,
+                                      const std::function<StepLoad(const Config&)>& make);
 /// Per sample, forward and backward.
 [[nodiscard]] double count_flops(const Config& config, std::int64_t microbatch);
 

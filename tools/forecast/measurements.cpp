@@ -87,11 +87,7 @@ Measurements study_measurements(const scaling::Study& study, const scaling::Curv
     measured.curve.set(each.batch, each.step_s);
     if (each.batch == measured.curve.points().rbegin()->first) measured.jitter = each.jitter;
   }
-  for (bench::NetworkTimes network : calibration.networks) {
-    if (measured.network && network.inside.swaps.empty()) network.inside = measured.network->inside;
-    if (measured.network && network.across.swaps.empty()) network.across = measured.network->across;
-    measured.network = std::move(network);
-  }
+  measured.network = merged_network(calibration);
   // The links were calibrated with the settings of the first curve.
   if (measured.network && link_settings(curve.settings) != link_settings(study.curves.front().settings)) {
     measured.network->inside = measured.network->across = {};

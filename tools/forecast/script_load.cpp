@@ -2,6 +2,7 @@
 
 #include <ranges>
 
+#include "comm/compress/auto_choice.h"
 #include "launch/script/loop_settings.h"
 #include "tools/scaling/script_study.h"
 #include "trainer/builtin/config_schema.h"
@@ -34,9 +35,8 @@ Config script_config(const scaling::Study& study, const std::vector<std::string>
     return setting.starts_with("batch.global=") || setting.starts_with("batch.per_rank=");
   });
   const Config loop = launch::with_script_settings(launch::default_loop_config(), own);
-  if (loop.part_name("sync") != "bulk" || loop.part_name("compress") == "auto")
-    throw Error(Fault::config,
-                "a script cannot be forecast with a synchronisation rule or compress.name=auto",
+  if (loop.part_name("sync") != "bulk")
+    throw Error(Fault::config, "a script cannot be forecast with a synchronisation rule",
                 "measure it with `lockstep scale`, or forecast a model file");
 
   std::vector<std::string> settings{"device=cpu", "exchange.bucket_mib=25", "exchange.first_bucket_mib=1"};
@@ -50,6 +50,9 @@ Config script_config(const scaling::Study& study, const std::vector<std::string>
 }
 
 StepLoad script_load(const scaling::Study& study, const Config& config) {
+  if (config.part_name("compress") == "auto")
+    return load_of_levels(config, comm::kAutoLevels.size(),
+                          [&](const Config& level) { return script_load(study, level); });
   const scaling::Point& point = point_with_model(study);
   std::vector<SlotSpec> specs;
   for (const std::vector<std::int64_t>& shape : point.script.shapes | std::views::reverse)

@@ -68,6 +68,9 @@ void read_lines(const std::string& directory, double batch, RunRecord& run) {
     if (line.event == "noise_scale") run.noise.push_back({way.at(line), "", real(line.noise_scale)});
     if (line.event == "throughput")
       run.throughput.push_back({{.step = static_cast<double>(run.steps.size())}, "", line.samples_per_s});
+    if (line.event == "save") run.saved_step = line.step;
+    if (line.event == "level" && (run.levels.empty() || run.levels.back().second != line.text))
+      run.levels.emplace_back(line.step, line.text);
     if (line.event == "note") run.notes.push_back(line.text);
   });
 }
@@ -90,9 +93,12 @@ void add_target(const RunSummary::Target& target, RunRecord& run) {
 
 void add_compression(const RunSummary& summary, RunRecord& run) {
   if (summary.compressed_share)
-    add_fact("bytes sent, % of uncompressed", fmt::format("{:.3g}", 100 * *summary.compressed_share), run);
-  if (!summary.compression_levels.empty())
-    add_fact("compress.name=auto", trainer::levels_text(summary.compression_levels), run);
+    add_fact("bytes sent, % of uncompressed",
+             fmt::format("{:.3g}{}", 100 * *summary.compressed_share,
+                         run.of_script && run.last_step > real(summary.steps) ? " in the last launch" : ""),
+             run);
+  if (const auto& levels = run.levels.empty() ? summary.compression_levels : run.levels; !levels.empty())
+    add_fact("compress.name=auto", trainer::levels_text(levels), run);
   if (!summary.audit) return;
   const RunSummary::Audit& audit = *summary.audit;
   add_fact("audited steps", text(audit.steps), run);
@@ -212,7 +218,8 @@ void add_diagnosis(const StoredRun& stored, const RunSummary& summary, RunRecord
     run.live.phases_ms = summary.phases_ms;
     run.live.verdict = summary.verdict;
   }
-  if (run.live.checkpoint) add_fact("last checkpoint, step", text(run.live.checkpoint->step), run);
+  if (run.saved_step < 0 && run.live.checkpoint) run.saved_step = run.live.checkpoint->step;
+  if (run.saved_step >= 0) add_fact("last checkpoint, step", text(run.saved_step), run);
   if (stored.restarts > 0) add_fact("restarts", text(stored.restarts), run);
 }
 

@@ -57,6 +57,8 @@ struct RunRecord {
   std::vector<LoggedEvaluation> noise;  ///< the gradient noise scale; the metric is empty
   EvaluationRecord last;                ///< details of the last evaluation
   std::vector<std::string> notes;
+  trainer::CompressionLevels levels;  ///< of a script, over all launches
+  std::int64_t saved_step = -1;
   bool of_script = false;  ///< from `lockstep run`, which logs no epochs or evaluations
   bool in_sweep = false;   ///< the run is a task of a script's sweep, so its name shows the swept values
   std::vector<LoggedEvaluation> throughput;  ///< of a script, in samples per second; the metric is empty

@@ -6,6 +6,8 @@
 #include <initializer_list>
 #include <span>
 
+#include "tools/forecast/calibration.h"
+
 namespace lockstep::scaling {
 
 namespace {
@@ -137,6 +139,20 @@ Row row_of(const Study& study, const Curve& curve, const Point& reference, const
   return row;
 }
 
+void add_bandwidth(const Study& study, Row& row) {
+  const Point& point = *row.point;
+  if (point.ranks == 1) return;
+  row.busbw_is_least = !(row.phases.communication > 0);
+  const double bytes = row.wire_bytes > 0 ? row.wire_bytes : mean(point.launches, &Launch::nominal_bytes);
+  row.busbw = 1e3 * bytes / (row.busbw_is_least ? row.step_ms.value : row.phases.communication);
+  const bench::LinkTimes& times = point.nodes > 1 ? study.network.across : study.network.inside;
+  if (const std::string stated = simulated_link_of(study, *row.curve); !stated.empty())
+    row.link_bandwidth = 1 / comm::parse_link(stated).s_per_byte;
+  else if (times.swaps.size() > 2 && forecast::link_settings(row.curve->settings) ==
+                                         forecast::link_settings(study.curves.front().settings))
+    row.link_bandwidth = 1 / forecast::fit_link(times).line.s_per_byte;
+}
+
 /// Empty unless all trainings reached the target: a mean over only those that did would flatter the point.
 std::vector<double> needed_for_target(const Point& point, double TargetRun::*amount) {
   std::vector<double> values;
@@ -243,6 +259,7 @@ std::vector<Row> rows_of(const Study& study) {
       if (point.launches.empty()) continue;
       if (reference == nullptr) reference = &point;
       Row& row = rows.emplace_back(row_of(study, curve, *reference, point));
+      add_bandwidth(study, row);
       const auto baseline =
           std::ranges::find(rows, curve.mode, [](const Row& each) { return each.curve->mode; });
       row.target = to_target(study, *baseline->point, point);

@@ -69,6 +69,9 @@ struct Row {
   Estimate serial_fraction;   ///< Karp-Flatt metric
   Estimate exposed_ms;        ///< exposed communication time per step; see Launch
   double wire_bytes = kUnknown, mean_wire_bytes = kUnknown, link_ms = kUnknown;  ///< see Launch
+  /// In bytes per second: what the busiest rank sends while it communicates, and what its link can carry.
+  double busbw = kUnknown, link_bandwidth = kUnknown;
+  bool busbw_is_least = false;  ///< the time of the communication is unknown, so that of the step counts
   double flops_per_s = kUnknown;
   TrainingTime training;
   ToTarget target;

@@ -104,13 +104,13 @@ std::string efficient_forecast(const Study& study, const std::vector<Row>& rows,
     measured = row.point->ranks;
   }
   for (const CheckedPoint& check : study.outlook.checks) {
-    if (check.mode != first.curve->mode) continue;
+    if (&first != forecast_reference(rows, check.mode, check.settings)) continue;
     if (std::abs(check.model_ms / check.measured_ms - 1) > kLargestModelError) return "";
     ++explained;
   }
   const Predicted* kept = nullptr;
   for (const Predicted& size : study.outlook.points) {
-    if (size.mode != first.curve->mode || size.ranks <= measured) continue;
+    if (&first != forecast_reference(rows, size.mode, size.settings) || size.ranks <= measured) continue;
     const double per_rank = 1e3 * static_cast<double>(size.batch) / size.step_ms / size.ranks;
     const Estimate efficiency =
         proportional(per_rank * first.point->ranks / first.samples_per_s, speedup_range(size));
@@ -168,6 +168,18 @@ const Row& fastest_of(const std::vector<const Row*>& rows) {
       rows, {}, [](const Row* row) { return std::pair(row->missed_target(), row->step_ms.value); });
 }
 
+/// Caches rarely explain more than a fifth of the throughput.
+std::string implausible_text(const std::vector<Row>& rows) {
+  constexpr double kMostPlausible = 1.2;
+  const auto most =
+      std::ranges::max_element(rows, {}, [](const Row& row) { return std::fmax(row.efficiency.value, 0); });
+  if (most == rows.end() || !(most->efficiency.value > kMostPlausible)) return "";
+  return fmt::format(
+      "An efficiency of {:.2f} on {}{} is implausible: the reference was probably slowed down. Measure again "
+      "on an idle machine, with a new --output.",
+      most->efficiency.value, ranks_text(most->point->ranks), settings_text(most->point->settings, " with "));
+}
+
 }  // namespace
 
 std::vector<std::string> findings_of(const Study& study, const std::vector<Row>& rows) {
@@ -181,16 +193,43 @@ std::vector<std::string> findings_of(const Study& study, const std::vector<Row>&
       // The table has all variants, so a large sweep gets sentences only on its first and its fastest.
       const bool is_notable = last.size() <= kMostVariants || row == last.front() || row == &fastest_of(last);
       if (const Row& first = reference_of(rows, *row); is_notable && !row->reference)
-        findings.push_back(
-            verdict(first, *row) + efficient_size(rows, first, study.min_efficiency) +
-            (&first == forecast_reference(rows, mode) ? efficient_forecast(study, rows, first) : ""));
+        findings.push_back(verdict(first, *row) + efficient_size(rows, first, study.min_efficiency) +
+                           efficient_forecast(study, rows, first));
     }
     findings.push_back(cost_finding(fastest_of(last)));
   }
+  findings.push_back(implausible_text(rows));
   std::erase(findings, "");
   std::ranges::move(forecast_findings(study.outlook, rows), std::back_inserter(findings));
   std::ranges::move(caveats_of(study), std::back_inserter(findings));
   return findings;
+}
+
+std::vector<std::string> headline_of(const Study& study, const std::vector<Row>& rows,
+                                     const std::vector<std::string>& findings) {
+  if (study.chooses || rows.empty()) return {findings.begin(), findings.begin() + (study.chooses ? 1 : 0)};
+  std::vector<std::string> headline;
+  const auto take = [&](const std::string& start) {
+    const auto found =
+        std::ranges::find_if(findings, [&](const auto& each) { return each.starts_with(start); });
+    if (!start.empty() && found != findings.end()) headline.push_back(*found);
+  };
+  for (const Mode mode : {Mode::strong, Mode::weak})
+    if (const std::vector<const Row*> last = largest(rows, mode); !last.empty())
+      take(verdict(reference_of(rows, fastest_of(last)), fastest_of(last)));
+  take(implausible_text(rows));
+  const std::vector<const Row*> last = largest(rows, rows.front().curve->mode);
+  std::vector<const Row*> traced = last;
+  std::erase_if(traced, [](const Row* row) { return row->apart; });
+  if (!traced.empty()) {  // the cause and its evidence are the first two sentences, and advice follows
+    const std::string text =
+        describe_bottleneck(reference_of(rows, fastest_of(traced)), fastest_of(traced)) + " ";
+    const std::size_t first = text.find(". "), second = text.find(". ", first + 1);
+    headline.push_back(text.substr(0, (second == std::string::npos ? first : second) + 1));
+  }
+  take(rank_by_target(rows).trained() ? findings.front() : throughput_finding(study, last));
+  take("Forecast for ");
+  return headline;
 }
 
 std::vector<std::string> diagnosis_of(const Study& study, const std::vector<Row>& rows) {

@@ -13,6 +13,11 @@ namespace lockstep::scaling {
 /// as a fact only if the whole confidence interval supports it.
 [[nodiscard]] std::vector<std::string> findings_of(const Study& study, const std::vector<Row>& rows);
 
+/// What a report begins with: the efficiency, the bottleneck, the best variant and the forecast. All but the
+/// bottleneck are among the `findings`.
+[[nodiscard]] std::vector<std::string> headline_of(const Study& study, const std::vector<Row>& rows,
+                                                   const std::vector<std::string>& findings);
+
 /// For the user only: failures, outliers, the likely bottleneck of each mode, and what to try.
 [[nodiscard]] std::vector<std::string> diagnosis_of(const Study& study, const std::vector<Row>& rows);
 

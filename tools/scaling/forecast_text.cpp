@@ -42,9 +42,23 @@ std::string speedup_range_text(const Predicted& point, double divisor, int digit
                      point.speedup_high / divisor, digits);
 }
 
-const Predicted* last_predicted(const StudyForecast& outlook, Mode mode) {
-  const auto last = std::ranges::find(outlook.points.rbegin(), outlook.points.rend(), mode, &Predicted::mode);
-  return last == outlook.points.rend() ? nullptr : &*last;
+/// The largest size of the variant that is fastest there, or else of the first one.
+const Predicted* last_predicted(const StudyForecast& outlook, Mode mode, bool fastest = false) {
+  const Predicted* last = nullptr;
+  for (const Predicted& point : outlook.points)
+    if (point.mode == mode && (last == nullptr || point.ranks > last->ranks ||
+                               (fastest && point.ranks == last->ranks && point.step_ms < last->step_ms)))
+      last = &point;
+  return last;
+}
+
+/// Begins each row with the settings of its point, if the study has variants.
+template <class Points>
+void add_variants(const Points& points, Table& table) {
+  if (std::ranges::all_of(points, [](const auto& point) { return point.settings.empty(); })) return;
+  table.headers.insert(table.headers.begin(), "settings");
+  for (std::size_t i = 0; i < points.size(); ++i)
+    table.rows[i].insert(table.rows[i].begin(), points[i].settings);
 }
 
 }  // namespace
@@ -69,6 +83,8 @@ std::vector<Table> forecast_tables(const StudyForecast& outlook) {
     checks.rows.push_back({mode_name(each.mode), std::to_string(each.ranks),
                            estimate_text({each.measured_ms}), estimate_text({each.model_ms}),
                            fmt::format("{:+.1f}", 100 * (each.model_ms / each.measured_ms - 1))});
+  add_variants(outlook.points, table);
+  add_variants(outlook.checks, checks);
   Table others{.title = "Simulated effect of other settings at the largest number of ranks, without a range",
                .headers = {"setting", "scaling", "relative throughput"}};
   for (const Alternative& each : outlook.alternatives)
@@ -93,12 +109,14 @@ std::string forecast_reach(const StudyForecast& outlook, const std::vector<Row>&
 std::vector<std::string> forecast_findings(const StudyForecast& outlook, const std::vector<Row>& rows) {
   std::vector<std::string> words = outlook.notes;
   for (const Mode mode : {Mode::strong, Mode::weak}) {
-    const Predicted* const last = last_predicted(outlook, mode);
+    const Predicted* const last = last_predicted(outlook, mode, true);
     if (last == nullptr) continue;
-    const std::string reach = forecast_reach(outlook, rows, mode);
-    words.push_back(fmt::format("Forecast for {} ranks ({} scaling): efficiency {} relative to 1 rank. {}.{}",
-                                last->ranks, mode_name(mode), speedup_range_text(*last, last->ranks, 2),
-                                limit_of(*last), reach.empty() ? "" : " " + reach));
+    std::string reach = forecast_reach(outlook, rows, mode);
+    if (!words.empty() && words.back().ends_with(reach)) reach.clear();
+    words.push_back(fmt::format(
+        "Forecast for {} ranks ({} scaling{}): efficiency {} relative to 1 rank. {}.{}", last->ranks,
+        mode_name(mode), last->settings.empty() ? "" : ", fastest with " + last->settings,
+        speedup_range_text(*last, last->ranks, 2), limit_of(*last), reach.empty() ? "" : " " + reach));
   }
   return words;
 }
@@ -109,7 +127,8 @@ std::vector<std::string> forecast_advice(const StudyForecast& outlook) {
     const Predicted* last = last_predicted(outlook, mode);
     const auto best = std::ranges::find(outlook.alternatives, mode, &Alternative::mode);
     if (last == nullptr || best == outlook.alternatives.end()) continue;
-    const std::string where = fmt::format("on {} ranks ({} scaling)", last->ranks, mode_name(mode));
+    const std::string where = fmt::format("on {} ranks ({} scaling{})", last->ranks, mode_name(mode),
+                                          last->settings.empty() ? "" : ", starting from " + last->settings);
     advice.push_back(
         best->gain < kWorthTrying
             ? fmt::format("No setting is expected to gain 5 % or more {}; the best of {} is {}.", where,

@@ -9,6 +9,7 @@
 #include <string>
 #include <vector>
 
+#include "tools/bench/bench_network.h"
 #include "tools/report/escape.h"
 #include "tools/report/statistics.h"
 #include "tools/scaling/study_forecast.h"
@@ -68,6 +69,7 @@ struct Launch {
   double mean_ms = kUnknown;          ///< of the timed steps; only for scripts
   double mean_wire_bytes = kUnknown;  ///< over the ranks
   double link_ms = kUnknown;          ///< of a step if only the simulated link took time
+  double nominal_bytes = kUnknown;    ///< of a ring, in place of those of a library's all-reduce
 };
 
 /// Where the ranks of a point ran, as they recorded it themselves. Counts are 0 if unknown.
@@ -174,6 +176,7 @@ struct Study {
   bool chooses = false;     ///< see choice.h
   double tolerance = 0;     ///< the largest gap that a choice accepts; 0: the default
   std::string metric = {};  ///< that the trainings of a script or a choice follow; empty: not known yet
+  bench::NetworkTimes network = {};  ///< from the calibration, with the settings of the first curve
   /// Whether the study itself watches its trainings, instead of passing them train.until.
   [[nodiscard]] bool follows_trainings() const { return chooses || (script && !target.empty()); }
   /// Appends new lines to `machine`; launches on other hosts report different details.

@@ -24,7 +24,7 @@ constexpr const char* kCsvNames =
     "steps_to_target,samples_to_target,seconds_to_target,statistical_efficiency,"
     "nodes,cores,gpus,trainings,trainings_reached,hosts,disclosures,"
     "training_s_low,training_s_high,node_hours_low,node_hours_high,seconds_to_target_low,seconds_to_target_"
-    "high,wire_bytes_per_step,mean_wire_bytes_per_step,link_ms\n";
+    "high,wire_bytes_per_step,mean_wire_bytes_per_step,link_ms,busbw_gb_s,link_share,busbw_is_lower_bound\n";
 
 std::string csv_number(double value) { return std::isfinite(value) ? fmt::format("{:.6g}", value) : ""; }
 
@@ -60,8 +60,10 @@ std::string csv_row(const Row& row, const std::string& disclosures) {
        {proportional(row.training.seconds, row.step_ms),
         proportional(row.training.hours_on(point.nodes), row.step_ms), row.target.seconds})
     cells.insert(cells.end(), {csv_number(each.low), csv_number(each.high)});
-  for (const double value : {row.wire_bytes, row.mean_wire_bytes, row.link_ms})
+  for (const double value :
+       {row.wire_bytes, row.mean_wire_bytes, row.link_ms, row.busbw / 1e9, row.busbw / row.link_bandwidth})
     cells.push_back(csv_number(value));
+  cells.emplace_back(!std::isfinite(row.busbw) ? "" : row.busbw_is_least ? "1" : "0");
   return csv_line(cells);
 }
 
@@ -76,13 +78,15 @@ std::string csv_text(const std::vector<Row>& rows, const std::string& disclosure
 std::string forecast_csv_text(const StudyForecast& outlook, const std::string& disclosures) {
   if (outlook.points.empty()) return "";
   std::string text =
-      "mode,nodes,ranks,global_batch,step_ms,speedup,speedup_low,speedup_high,assumptions,disclosures\n";
+      "mode,nodes,ranks,global_batch,step_ms,speedup,speedup_low,speedup_high,assumptions,disclosures,"
+      "settings\n";
   for (const Predicted& point : outlook.points) {
     const bool ranged = point.speedup_low > 0;
     text += csv_line({mode_name(point.mode), std::to_string(point.nodes), std::to_string(point.ranks),
                       std::to_string(point.batch), csv_number(point.step_ms), csv_number(point.speedup),
                       csv_number(ranged ? point.speedup_low : kUnknown),
-                      csv_number(ranged ? point.speedup_high : kUnknown), outlook.machine, disclosures});
+                      csv_number(ranged ? point.speedup_high : kUnknown), outlook.machine, disclosures,
+                      point.settings});
   }
   return text;
 }

@@ -29,10 +29,11 @@ int uniform_ranks_per_node(const Study& study, const std::vector<Row>& rows) {
 
 /// Speed-ups over the same reference as the measured curve. The line starts at the last measured point that
 /// is smaller than all forecasts.
-report::Line forecast_line(const Study& study, const report::Line& measured, const Row& reference) {
+report::Line forecast_line(const Study& study, const std::vector<Row>& rows, const report::Line& measured,
+                           const Row& reference) {
   report::Line line{.name = "forecast, with its range", .forecast = true};
   for (const Predicted& size : study.outlook.points) {
-    if (size.mode != reference.curve->mode) continue;
+    if (&reference != forecast_reference(rows, size.mode, size.settings)) continue;
     const double speedup = 1e3 * static_cast<double>(size.batch) / size.step_ms / reference.samples_per_s;
     const Estimate range{size.speedup, size.speedup_low, size.speedup_high};
     if (!(size.speedup_low > 0)) line.name = "forecast";
@@ -74,8 +75,8 @@ CurveLines speedup_lines(const Study& study, const std::vector<Row>& rows) {
   CurveLines all = curve_lines(rows, [](const Row& row) { return row.speedup; });
   for (std::size_t i = all.lines.size(); i-- > 0;) {
     const Row* const reference = all.references[i];
-    if (reference != forecast_reference(rows, reference->curve->mode)) continue;
-    const report::Line forecast = forecast_line(study, all.lines[i], *reference);
+    report::Line forecast = forecast_line(study, rows, all.lines[i], *reference);
+    if (i > 0) forecast.name.clear();  // the legend has it once
     if (forecast.marks.empty()) continue;
     const auto after = static_cast<std::ptrdiff_t>(i) + 1;
     all.lines.insert(all.lines.begin() + after, forecast);
@@ -176,6 +177,18 @@ std::vector<report::Mark> seed_marks(const Point& point) {
   return marks;
 }
 
+/// With a logarithmic x axis that has a tick at each power of ten.
+std::string power_chart(report::LineChart chart) {
+  std::set<double> powers;
+  for (const report::Line& line : chart.lines)
+    for (const report::Mark& mark : line.marks)
+      powers.insert({std::floor(std::log10(mark.x)), std::ceil(std::log10(mark.x))});
+  if (powers.empty()) return "";
+  for (auto power = static_cast<int>(*powers.begin()); power <= *powers.rbegin(); ++power)
+    chart.x_ticks.push_back(std::pow(10, power));
+  return report::svg(chart);
+}
+
 /// One mark per point: its best value in each training, against the bytes of its busiest rank.
 std::string bytes_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
   const std::string metric = study.metric.empty() ? metric_of(study.target) : study.metric;
@@ -185,7 +198,6 @@ std::string bytes_chart(const Study& study, const std::vector<Row>& rows, const 
                           .from_zero = false,
                           .solid = true,
                           .note = "Error bars show the range over the seeds. " + note};
-  std::set<double> powers;
   for (const Row& row : rows) {
     std::vector<double> values;
     for (const TargetRun& run : row.point->target_runs) {
@@ -199,12 +211,42 @@ std::string bytes_chart(const Study& study, const std::vector<Row>& rows, const 
     const char* const end =
         std::ranges::any_of(row.point->target_runs, &TargetRun::ended_early) ? " (ended early)" : "";
     chart.lines.push_back({size + choice_name(row.curve->settings) + end, {{megabytes, spread_of(values)}}});
-    powers.insert({std::floor(std::log10(megabytes)), std::ceil(std::log10(megabytes))});
   }
-  if (chart.lines.size() < 2) return "";
-  for (auto power = static_cast<int>(*powers.begin()); power <= *powers.rbegin(); ++power)
-    chart.x_ticks.push_back(std::pow(10, power));
+  return chart.lines.size() < 2 ? "" : power_chart(chart);
+}
+
+/// Trainings to a target end there, so their best values would show only how far they overshot it.
+std::string target_bytes_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
+  report::BarChart chart{
+      "Bytes to " + study.target, "MB sent by the busiest rank", {"until the target"}, {}, note};
+  std::set<const Point*> shown;
+  for (const Row& row : rows)
+    if (const double bytes = row.wire_bytes * row.target.steps.value;
+        bytes > 0 && shown.insert(row.point).second)
+      chart.bars.push_back(
+          {ranks_text(row.point->ranks) + " " + choice_name(row.curve->settings), {bytes / 1e6}});
   return report::svg(chart);
+}
+
+/// The calibrated link over the size of a message, and each variant's largest size at its bytes per step.
+std::string bandwidth_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
+  report::LineChart chart{.title = "Bus bandwidth",
+                          .x_label = "MB per message, or per step of a training",
+                          .y_label = "Mbit/s",
+                          .y_scale = report::YScale::logarithmic,
+                          .note = note};
+  const bench::NetworkTimes& network = study.network;
+  chart.lines.push_back({network.across.swaps.empty() ? "link within a node" : "link between nodes", {}});
+  for (const auto& [bytes, seconds] : (network.across.swaps.empty() ? network.inside : network.across).swaps)
+    if (bytes >= 1e3) chart.lines[0].marks.push_back({bytes / 1e6, {8e-6 * bytes / seconds}});
+  for (const Row& row : rows)
+    if (row.busbw > 0 && row.wire_bytes > 0 && row.curve->mode == rows.front().curve->mode &&
+        (&row == &rows.back() || (&row + 1)->reference))
+      chart.lines.push_back({ranks_text(row.point->ranks) + " " + choice_name(row.curve->settings) +
+                                 (row.busbw_is_least ? " (at least)" : ""),
+                             {{row.wire_bytes / 1e6, {8e-6 * row.busbw}}}});
+  std::erase_if(chart.lines, [](const report::Line& line) { return line.marks.empty(); });
+  return power_chart(chart);
 }
 
 std::string target_chart(const Study& study, const std::vector<Row>& rows, int ranks_per_node,
@@ -271,11 +313,12 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
   const StudyFigure curves{
       "curves.svg", training_chart(study, rows, note),
       "Evaluations of each variant at its largest size: the mean over the seeds, and their range as a band."};
-  const StudyFigure bytes{"bytes.svg", bytes_chart(study, rows, note),
-                          "The mean over the seeds, and their range. The bytes are those after any warm-up."};
+  const StudyFigure bytes{"bytes.svg", (study.chooses ? bytes_chart : target_bytes_chart)(study, rows, note),
+                          "The mean over the seeds. The bytes per step are those after any warm-up."};
   if (study.chooses) return {curves, bytes};
   const int ranks_per_node = uniform_ranks_per_node(study, rows);
-  const CurveLines speedups = speedup_lines(study, rows);
+  const CurveLines speedups = curve_lines(rows, [](const Row&row) { return row.speedup; }),
+                   forecasts = speedup_lines(study, rows);
   const report::LineChart speedup{.title = "Speed-up",
                                   .y_label = "throughput / reference",
                                   .lines = speedups.lines,
@@ -289,8 +332,10 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
   for (std::size_t i = 0; i < efficiency.lines.size(); ++i)
     for (report::Mark& mark : efficiency.lines[i].marks)
       mark.y = mark.y.times(speedups.references[i]->point->ranks / mark.x);
-  // Without a second size or a forecast, each variant would be one point at 1.
-  const bool is_empty = has_one_size(rows) && speedups.lines.size() == rows.size();
+  report::LineChart forecast = speedup;
+  forecast.title = "Forecast speed-up";
+  forecast.lines = forecasts.lines;
+  const bool is_empty = has_one_size(rows);  // each variant would be one point at 1
   return {{"speedup.svg", is_empty ? "" : size_chart(speedup, speedups, ranks_per_node, 1, 1),
            "Throughput relative to the reference, on logarithmic axes. Error bars are 95 % confidence "
            "intervals; points without one have fewer than three launches."},
@@ -304,6 +349,11 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
                (has_one_size(rows) ? "Labels have the range of the seeds. "
                                    : "Error bars need three trainings. ") +
                "Points that missed the target are not drawn."},
+          {"bandwidth.svg", bandwidth_chart(study, rows, note),
+           "The line is an exchange of one message between two ranks, without training."},
+          {"forecast.svg",
+           study.outlook.points.empty() ? "" : size_chart(forecast, forecasts, ranks_per_node, 1, 1),
+           "Dashed lines are not measured."},
           curves,
           bytes};
 }

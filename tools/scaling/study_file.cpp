@@ -64,6 +64,8 @@ OrderedJson result_json(const Row& row) {
   result["wire_bytes_per_step"] = row.wire_bytes;
   result["mean_wire_bytes_per_step"] = row.mean_wire_bytes;
   result["link_ms"] = row.link_ms;
+  result["busbw_gb_s"] = row.busbw / 1e9;
+  result["link_share"] = row.busbw / row.link_bandwidth;
   flat("statistical_efficiency", row.target.statistical_efficiency);
   return result;
 }
@@ -140,6 +142,7 @@ static void list_fields(JsonFields& field, Launch& self) {
   field.when(std::isfinite(self.mean_ms), "mean_ms", self.mean_ms);
   field.when(std::isfinite(self.mean_wire_bytes), "mean_wire_bytes", self.mean_wire_bytes);
   field.when(std::isfinite(self.link_ms), "link_ms", self.link_ms);
+  field.when(std::isfinite(self.nominal_bytes), "nominal_bytes", self.nominal_bytes);
   field.check(self.step_ms > 0);
 }
 
@@ -208,12 +211,13 @@ static void list_fields(JsonFields& field, Predicted& self) {
   field.required("even_compute_ms", self.even_ms);
   LOCKSTEP_REQUIRED_FIELDS(speedup);
   field.derived("efficiency", [&] { return self.efficiency(); });
-  LOCKSTEP_FIELDS(nodes, speedup_low, speedup_high, unexplained_ms, default_link);
+  LOCKSTEP_FIELDS(nodes, speedup_low, speedup_high, unexplained_ms, default_link, settings);
 }
 
 static void list_fields(JsonFields& field, CheckedPoint& self) {
   list_mode(field, self.mode);
   LOCKSTEP_REQUIRED_FIELDS(ranks, measured_ms, model_ms);
+  LOCKSTEP_FIELDS(settings);
 }
 
 static void list_fields(JsonFields& field, Alternative& self) {
@@ -236,6 +240,7 @@ static void list_fields(JsonFields& field, Study& self) {
   field.when(self.script.has_value(), "script", self.script);
   field("training_config", self.training);
   LOCKSTEP_FIELDS(target, parameters, min_efficiency, separate_jobs);
+  field.when(self.network.ranks > 1, "network", self.network);
   field.when(self.chooses, "chooses", self.chooses);
   field.when(self.tolerance > 0, "tolerance", self.tolerance);
   field.when(!self.metric.empty(), "metric", self.metric);

@@ -24,6 +24,7 @@ struct Predicted {
   double speedup_low = 0, speedup_high = 0;  ///< the range of `speedup`; 0: unknown
   double unexplained_ms = 0;                 ///< part of the step that was measured but is not simulated
   bool default_link = false;                 ///< the link between nodes was neither measured nor specified
+  std::string settings = {};                 ///< of its curve; empty: the first curve of its mode
   [[nodiscard]] double efficiency() const { return speedup / ranks; }
 };
 
@@ -42,6 +43,7 @@ struct CheckedPoint {
   Mode mode = Mode::strong;
   int ranks = 1;
   double measured_ms = 0, model_ms = 0;
+  std::string settings = {};  ///< as in Predicted
 };
 
 /// The last point of a mode with different settings.

@@ -1,6 +1,9 @@
 // report.html of a study: the text to paste, then the diagnosis and advice.
 #include <spdlog/fmt/fmt.h>
 
+#include <utility>
+
+#include "core/text.h"
 #include "tools/report/page.h"
 #include "tools/scaling/study_report.h"
 
@@ -31,13 +34,17 @@ growing.</li></ul>
 }  // namespace
 
 std::string study_page(const Study& study, const StudyReport& report) {
-  std::string body;
+  // The page has the disclosures once, so its figures do not repeat them.
+  std::vector<std::string> figures;
+  for (const StudyFigure& figure : study_figures(study, rows_of(study), ""))
+    if (!figure.svg.empty()) figures.push_back(report::html_figure(figure.svg, figure.caption));
+  std::string body = report::html_list(report.headline);
+  if (!figures.empty()) body += "<div class=\"figures\">\n" + std::exchange(figures.front(), "") + "</div>\n";
   if (!report.disclosures.empty())
-    body = "<p class=\"caveat\">" + report::html_text(report.disclosures) + "</p>\n";
-  body += report::html_list(report.findings);
+    body += "<p class=\"caveat\">" + report::html_text(report.disclosures) + "</p>\n";
   for (const Table& table : report.tables) body += report::html_table(table);
-  body += "<div class=\"figures\">\n";
-  for (const StudyFigure& figure : report.figures) body += report::html_figure(figure.svg, figure.caption);
+  body += "<h2>Details and caveats</h2>\n" + report::html_list(report.details) + "<div class=\"figures\">\n" +
+          join_texts(figures, "");
   body += "</div>\n<h2>Method</h2>\n" + report::html_list(report.method) + "<h2>System</h2>\n" +
           report::html_list(report.system);
   if (!report.placement.rows.empty()) body += report::html_table(report.placement);

@@ -6,7 +6,9 @@
 #include <algorithm>
 #include <cmath>
 #include <filesystem>
+#include <utility>
 
+#include "core/text.h"
 #include "tools/report/chart.h"
 #include "tools/scaling/caveats.h"
 #include "tools/scaling/choice.h"
@@ -66,6 +68,10 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
               "Mean MB is the mean over the ranks. Both omit a warm-up, and the 1,024 values per bucket with "
               "which compress.sample_every measures the error."
             : "MB sent are the megabytes that rank 0 sends per step. In a tree, other ranks can send more.");
+  if (any([](const Row& row) { return std::isfinite(row.busbw); }))
+    method.emplace_back(
+        "Busbw is those bytes over the time in which the rank communicates, or over the whole step if marked "
+        "with >. The link's bandwidth is the simulated or the calibrated one.");
   if (any([](const Row& row) { return std::isfinite(row.link_ms); }))
     method.emplace_back(
         "Link ms is the time of a step if only the simulated link took any. The machine's load does not "
@@ -119,12 +125,14 @@ std::string markdown_list(const std::vector<std::string>& sentences) {
 
 std::string markdown_report(const StudyReport& report) {
   std::string text = "# " + report::markdown_cell(report.title) + "\n\n";
-  if (!report.disclosures.empty()) text += "> " + report::markdown_cell(report.disclosures) + "\n\n";
-  text += markdown_list(report.findings);
-  for (const Table& table : report.tables) text += "\n" + report::markdown_table(table);
+  std::vector<std::string> images;
   for (const StudyFigure& figure : report.figures)
     if (!figure.svg.empty())
-      text += "\n![" + report::markdown_cell(figure.caption) + "](" + figure.file + ")\n";
+      images.push_back("\n![" + report::markdown_cell(figure.caption) + "](" + figure.file + ")\n");
+  text += markdown_list(report.headline) + (images.empty() ? "" : std::exchange(images.front(), ""));
+  if (!report.disclosures.empty()) text += "\n> " + report::markdown_cell(report.disclosures) + "\n";
+  for (const Table& table : report.tables) text += "\n" + report::markdown_table(table);
+  text += "\n## Details and caveats\n\n" + markdown_list(report.details) + join_texts(images, "");
   text += "\n## Method\n\n" + markdown_list(report.method) + "\n## System\n\n" + markdown_list(report.system);
   return report.placement.rows.empty() ? text : text + "\n" + report::markdown_table(report.placement);
 }
@@ -176,10 +184,16 @@ StudyReport study_report(const Study& study) {
     if (const std::string reach = forecast_reach(study.outlook, rows, mode);
         report.extrapolation.find(reach) == std::string::npos)
       report.extrapolation += (report.extrapolation.empty() ? "" : " ") + reach;
+  report.headline = headline_of(study, rows, report.findings);
+  report.details = report.findings;
+  std::erase_if(report.details,
+                [&](const auto& each) { return std::ranges::count(report.headline, each) > 0; });
+  report.caveats = caveats_of(study);
+  report.summary = study.chooses ? choice_table(study) : summary_table(study, rows);
   report.figures = study_figures(study, rows, report.disclosures);
   if (study.chooses) {
     report.title = "Communication settings for " + study.recipe;
-    report.tables = {choice_table(study)};
+    report.tables = {report.summary};
     report.method = {choice_method(study)};
     report.ends_with_conclusion = true;
     std::erase(report.method, "");
@@ -194,18 +208,35 @@ StudyReport study_report(const Study& study) {
 }
 
 std::string terminal_text(const StudyReport& report) {
-  const auto line = [](const std::string& sentence) { return report::terminal_table({sentence, {}, {}}); };
-  std::string text;
-  for (const Table& table : report.tables) text += "\n" + report::terminal_table(table);
-  text += "\n" + (report.disclosures.empty() ? "" : line(report.disclosures));
-  for (const std::string& finding : std::span(report.findings).subspan(report.ends_with_conclusion ? 1 : 0))
-    text += line(finding);
-  for (const Table& table : report.advice_tables) text += "\n" + report::terminal_table(table);
-  if (!report.advice.empty()) text += '\n';
-  for (const std::string& sentence : report.advice) text += line(sentence);
-  if (!report.ends_with_conclusion) return text;
-  for (const std::string& sentence : report.method) text += line(sentence);
-  return text + '\n' + line(report.findings.front());
+  constexpr std::ptrdiff_t kScreenLines = 30;
+  const auto lines = [](const std::string& sentence) {
+    std::string all;
+    for (const std::string& line : report::wrapped_lines(sentence, 100))
+      all += report::terminal_table({line, {}, {}});
+    return all;
+  };
+  const std::string headline = join_texts(report.headline, "", lines);
+  std::string text = "\n" + (report.ends_with_conclusion ? "" : headline + "\n") +
+                     report::terminal_table(report.summary) + "\n" + lines(report.disclosures);
+  const std::string end = report.ends_with_conclusion ? "\n" + headline : "";
+  std::vector<std::string> shown = report.headline, rest = report.caveats;
+  // Failures come first among the advice, and nothing matters more.
+  const auto advice =
+      std::ranges::find_if(report.advice, [](const auto& each) { return !each.starts_with("Failed"); });
+  rest.insert(rest.begin(), report.advice.begin(), advice);
+  rest.insert(rest.end(), advice, report.advice.end());
+  rest.insert(rest.end(), report.details.begin(), report.details.end());
+  int omitted = 0;
+  for (std::string sentence : rest) {
+    for (const std::string& known : shown)
+      if (sentence.starts_with(known)) sentence.erase(0, known.size() + 1);
+    if (sentence.empty()) continue;
+    shown.push_back(sentence);
+    const bool fits = std::ranges::count(text + lines(sentence) + end, '\n') < kScreenLines - 1;
+    text += fits ? lines(sentence) : "";
+    omitted += fits ? 0 : 1;
+  }
+  return text + (omitted > 0 ? "The report has " + count_text(omitted, "more note") + ".\n" : "") + end;
 }
 
 std::vector<ReportFile> report_files(const Study& study, const StudyReport& report) {
@@ -220,7 +251,6 @@ std::vector<ReportFile> report_files(const Study& study, const StudyReport& repo
 }
 
 std::string write_report(const Study& study, const StudyReport& report, const std::string& folder) {
-  std::vector<std::string> names;
   for (const auto& [name, text] : report_files(study, report)) {
     const std::filesystem::path file = std::filesystem::path(folder) / name;
     std::error_code refusal;
@@ -229,9 +259,8 @@ std::string write_report(const Study& study, const StudyReport& report, const st
       continue;
     }
     write_output(file, text);
-    names.push_back(names.empty() ? file.string() : name);
   }
-  return fmt::format("{}", fmt::join(names, ", "));
+  return (std::filesystem::path(folder) / "report.html").string() + ", with tables and figures";
 }
 
 }  // namespace lockstep::scaling

@@ -13,8 +13,11 @@ namespace lockstep::scaling {
 
 struct StudyReport {
   std::string title;
-  std::string disclosures;            ///< see caveats.h; empty: none
-  std::vector<std::string> findings;  ///< with the forecast and the caveats
+  std::string disclosures;                               ///< see caveats.h; empty: none
+  std::vector<std::string> findings;                     ///< with the forecast and the caveats
+  std::vector<std::string> headline = {}, details = {};  ///< see findings.h; the findings that it lacks
+  std::vector<std::string> caveats = {};                 ///< those of `details` that the terminal shows first
+  Table summary = {};
   std::vector<Table> tables;
   std::vector<StudyFigure> figures;
   std::vector<std::string> method;  ///< what the columns mean
@@ -28,7 +31,7 @@ struct StudyReport {
 };
 [[nodiscard]] StudyReport study_report(const Study& study);
 
-/// The tables and findings, then the advice.
+/// One screen: the headline, a summary and as many caveats as fit.
 [[nodiscard]] std::string terminal_text(const StudyReport& report);
 /// report.html, which also lists every launch and setting of `study`.
 [[nodiscard]] std::string study_page(const Study& study, const StudyReport& report);
@@ -39,7 +42,7 @@ struct ReportFile {
 };
 [[nodiscard]] std::vector<ReportFile> report_files(const Study& study, const StudyReport& report);
 
-/// Replaces the files in `folder`, each atomically, and returns their names as a list for the user. Throws
+/// Replaces the files in `folder`, each atomically, and returns a line on them for the user. Throws
 /// Fault::config if one cannot be written.
 std::string write_report(const Study& study, const StudyReport& report, const std::string& folder);
 

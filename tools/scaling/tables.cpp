@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "tools/scaling/machine.h"
+#include "tools/scaling/panels.h"
 
 namespace lockstep::scaling {
 
@@ -95,6 +96,16 @@ NamedCells cost_row(const std::vector<Row>& rows, const Study& study, const Row&
   return cells;
 }
 
+/// The bus bandwidth, in the unit that suits all rows, and its share of the link.
+NamedCells bandwidth_cells(const std::vector<Row>& rows, const Row& row) {
+  const bool is_slow = std::ranges::none_of(rows, [](const Row& each) { return each.busbw >= 1e9; });
+  const auto text = [&](double value) {
+    return (row.busbw_is_least && value > 0 ? ">" : "") + amount_text(value);
+  };
+  return {{is_slow ? "busbw Mbit/s" : "busbw GB/s", text(row.busbw * (is_slow ? 8e-6 : 1e-9))},
+          {"% of link", text(100 * row.busbw / row.link_bandwidth)}};
+}
+
 /// The steps to the target, or why there is no such number.
 std::string steps_to_target(const Row& row) {
   const std::vector<TargetRun>& runs = row.point->target_runs;
@@ -144,8 +155,10 @@ std::string samples_per_s_text(const Estimate& samples_per_s) {
   return with_interval(samples_per_s, samples_per_s.value < 100 ? amount_text : integer_text);
 }
 
-const Row* forecast_reference(const std::vector<Row>& rows, Mode mode) {
-  const auto first = std::ranges::find(rows, mode, [](const Row& row) { return row.curve->mode; });
+const Row* forecast_reference(const std::vector<Row>& rows, Mode mode, const std::string& settings) {
+  const auto first = std::ranges::find_if(rows, [&](const Row& row) {
+    return row.curve->mode == mode && (settings.empty() || settings == settings_text(row.curve->settings));
+  });
   return first == rows.end() ? nullptr : &*first;
 }
 
@@ -174,11 +187,36 @@ std::vector<Table> speed_tables(const std::vector<Row>& rows) {
            {"link ms", amount_text(row.link_ms)},
            {"MB sent", amount_text(row.wire_bytes / 1e6)},
            {"mean MB", amount_text(row.mean_wire_bytes / 1e6)}}));
+      std::ranges::copy(bandwidth_cells(rows, row), std::back_inserter(cells.back()));
       cells.back().front().second = "-";  // the title has the mode
     }
     if (!cells.empty()) tables.push_back(table_of_cells(title_of(mode, rows), cells));
   }
   return tables;
+}
+
+Table summary_table(const Study& study, const std::vector<Row>& rows) {
+  constexpr std::size_t kMostRows = 12;
+  std::vector<const Curve*> curves(rows.size());
+  std::ranges::transform(rows, curves.begin(), &Row::curve);
+  std::vector<NamedCells> cells;
+  for (const Row& row : rows) {
+    const bool is_largest = &row == &rows.back() || (&row + 1)->reference;
+    if (cells.size() == kMostRows || (rows.size() > kMostRows && !is_largest)) continue;
+    const bool speeds_up = !row.reference && std::isfinite(row.efficiency.value);
+    cells.push_back({row_name(rows, row, 0, 0).front(),
+                     {"variant", or_dash(short_name(*row.curve, curves))},
+                     {"ranks", known_count(row.point->ranks)},
+                     {"step ms", amount_text(row.step_ms.value)},
+                     {"efficiency", speeds_up ? estimate_text({row.efficiency.value}) : "-"},
+                     {"MB sent", amount_text(row.wire_bytes / 1e6)}});
+    std::ranges::copy(bandwidth_cells(rows, row), std::back_inserter(cells.back()));
+    cells.back().emplace_back("to target", time_text(row.target.seconds.value));
+  }
+  return table_of_cells(cells.size() < rows.size()
+                            ? fmt::format("{} of the {} rows of the report", cells.size(), rows.size())
+                            : "Scaling of " + study.recipe,
+                        cells);
 }
 
 Table cost_table(const Study& study, const std::vector<Row>& rows) {
@@ -192,7 +230,7 @@ Table cost_table(const Study& study, const std::vector<Row>& rows) {
         row.step_ms));
   }
   for (const Predicted& size : study.outlook.points) {
-    const Row* const reference = forecast_reference(rows, size.mode);
+    const Row* const reference = forecast_reference(rows, size.mode, size.settings);
     if (reference == nullptr || cells.empty()) continue;
     cells.push_back(
         cost_row(rows, study, *reference, size, inversely_proportional(size.step_ms, speedup_range(size))));

@@ -25,6 +25,8 @@ namespace lockstep::scaling {
 
 /// One table per mode with resources, times, speed-ups and efficiencies; the reference is marked.
 [[nodiscard]] std::vector<Table> speed_tables(const std::vector<Row>& rows);
+/// The main columns of a few rows, for the terminal.
+[[nodiscard]] Table summary_table(const Study& study, const std::vector<Row>& rows);
 /// Sustained FLOP/s and the cost of the whole training, also at the forecast sizes. No rows if unknown.
 [[nodiscard]] Table cost_table(const Study& study, const std::vector<Row>& rows);
 /// Throughput and statistical efficiency side by side. No rows unless points were trained to a target.
@@ -34,7 +36,8 @@ namespace lockstep::scaling {
 /// The efficiency factors; those certainly below 0.8 are marked. No rows without traces.
 [[nodiscard]] Table factor_table(const std::vector<Row>& rows);
 
-/// The reference row of the curve that the forecast of `mode` continues; null if there is none.
-[[nodiscard]] const Row* forecast_reference(const std::vector<Row>& rows, Mode mode);
+/// The reference row of the curve that a forecast continues (see Predicted); null if there is none.
+[[nodiscard]] const Row* forecast_reference(const std::vector<Row>& rows, Mode mode,
+                                            const std::string& settings = "");
 
 }  // namespace lockstep::scaling

@@ -76,6 +76,8 @@ std::string add_traffic(const std::string& directory, int ranks, Launch& launch)
     RankTraffic traffic = read_rank_traffic(directory, rank, first, first + launch.steps);
     if (cycle == 0 && period_starts(traffic.bytes).size() == 1)
       traffic = read_rank_traffic(directory, rank, kFirstSteps, first + launch.steps);
+    if (summary.facts.nominal_bytes && !traffic.bytes.empty())
+      launch.nominal_bytes = mean_between(traffic.bytes, 0, traffic.bytes.size());
     if (traffic.bytes.empty() || summary.facts.nominal_bytes)
       return "Some bytes are not given, because those of NCCL, Gloo and allreduce.name=library are unknown.";
     std::vector<std::size_t> starts = cycle > 0 ? std::vector<std::size_t>() : period_starts(traffic.bytes);

@@ -107,7 +107,8 @@ void expect_target(const Config& config, const data::Dataset& set, const std::st
 }
 
 std::unique_ptr<data::Dataset> open_split(const Config& config, const std::string& section,
-                                          const data::ChosenSplit& split, const data::Dataset* trained, const data::Hosts* hosts = nullptr) {
+                                          const data::ChosenSplit& split, const data::Dataset* trained,
+                                          const data::Hosts* hosts = nullptr) {
   std::vector<std::string> files = config.section(section).texts("files");
   if (files.empty()) files = files_of(config);
   auto set = data::open_samples(files, split.name,
@@ -116,7 +117,8 @@ std::unique_ptr<data::Dataset> open_split(const Config& config, const std::strin
                                  .trained = trained,
                                  .split_key = section + ".split",
                                  .note = split.note,
-                                 .detects = config.part_name("loss") == "detection", .hosts = hosts});
+                                 .detects = config.part_name("loss") == "detection",
+                                 .hosts = hosts});
   if (set->size() > 0) {
     if (trained != nullptr) expect_target(config, *set, split.name, *trained);
     if (data::has_labelled_sample(*set)) return set;
@@ -223,11 +225,14 @@ std::unique_ptr<data::Dataset> open_dataset(const Config& config, const data::Ho
     const std::int64_t own = set->sample()[static_cast<std::size_t>(boxes)].shape[0];
     std::int64_t rows = std::max(own, evaluated_box_rows(config, *set));
     if (hosts != nullptr)
-      for (const std::string& each : hosts->gather(std::to_string(rows))) rows = std::max<std::int64_t>(rows, std::stoll(each));
-    if (rows > own || hosts != nullptr) set = open_split(with(config, "data.box_rows", rows), "data", split, nullptr, hosts);
+      for (const std::string& each : hosts->gather(std::to_string(rows)))
+        rows = std::max<std::int64_t>(rows, std::stoll(each));
+    if (rows > own || hosts != nullptr)
+      set = open_split(with(config, "data.box_rows", rows), "data", split, nullptr, hosts);
   }
   if (hosts != nullptr && config.section("data").given("labelled_count"))
-    throw Error(Fault::config, "data.labelled_count needs all files on every host", "use data.labelled_fraction");
+    throw Error(Fault::config, "data.labelled_count needs all files on every host",
+                "use data.labelled_fraction");
   return data::keep_labelled_share(std::move(set), config.section("data"));
 }
 
@@ -267,18 +272,24 @@ std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config, const d
   return set;
 }
 
-std::unique_ptr<data::Dataset> open_evaluation_shard(const Config& config, const data::Dataset& trained, const data::Hosts& hosts, bool own_files) {
+std::unique_ptr<data::Dataset> open_evaluation_shard(const Config& config, const data::Dataset& trained,
+                                                     const data::Hosts& hosts, bool own_files) {
   const Options settings = config.section("eval");
   const std::vector<std::string> files = own_files ? settings.texts("files") : files_of(config);
-  const bool has_it = !files.empty() && (!settings.given("split") || data::has_split(representative_files(config, files), settings.text("split")));
+  const bool has_it =
+      !files.empty() && (!settings.given("split") ||
+                         data::has_split(representative_files(config, files), settings.text("split")));
   const std::vector<std::string> holders = hosts.gather(has_it ? "yes" : "");
-  auto set = has_it || std::ranges::count(holders, "yes") == 0 ? open_evaluation_set(config, trained) : nullptr;
-  const std::string split = set ? set->fact(data::kSplitName) : "", training = own_files ? "" : trained.fact(data::kSplitName);
+  auto set =
+      has_it || std::ranges::count(holders, "yes") == 0 ? open_evaluation_set(config, trained) : nullptr;
+  const std::string split = set ? set->fact(data::kSplitName) : "",
+                    training = own_files ? "" : trained.fact(data::kSplitName);
   // A host falls back to its training data only if all do.
   for (const std::string& other : hosts.gather(split)) {
     if (other.empty() || other == training || other == split) continue;
     if (split.empty() || split == training) return nullptr;
-    throw Error(Fault::data, "this host would evaluate split '" + split + "', and another '" + other + "'", "set eval.split");
+    throw Error(Fault::data, "this host would evaluate split '" + split + "', and another '" + other + "'",
+                "set eval.split");
   }
   return set;
 }

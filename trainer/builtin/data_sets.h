@@ -18,10 +18,13 @@ namespace lockstep::trainer {
 [[nodiscard]] bool may_mask(const Config& config, const data::Dataset& dataset);
 
 /// The training split. With `hosts`, it is this host's shard, and the call is collective.
-[[nodiscard]] std::unique_ptr<data::Dataset> open_dataset(const Config& config, const data::Hosts* hosts = nullptr);
+[[nodiscard]] std::unique_ptr<data::Dataset> open_dataset(const Config& config,
+                                                          const data::Hosts* hosts = nullptr);
 /// Collective. The evaluation split of this host, or null if only others have one. `own_files`: it is in
 /// eval.files, even if `config` has none.
-[[nodiscard]] std::unique_ptr<data::Dataset> open_evaluation_shard(const Config& config, const data::Dataset& trained, const data::Hosts& hosts, bool own_files);
+[[nodiscard]] std::unique_ptr<data::Dataset> open_evaluation_shard(const Config& config,
+                                                                   const data::Dataset& trained,
+                                                                   const data::Hosts& hosts, bool own_files);
 /// The evaluation split.
 [[nodiscard]] std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config);
 /// Likewise, but throws Fault::data unless its samples fit a model that trains on `trained`.

@@ -38,7 +38,8 @@ std::int64_t view_of(const Texts& paths) {
   std::string text = data::pack_records(paths);
   for (std::size_t i = 0; i < paths.size(); i += 1 + paths.size() / kLooks)
     if (struct stat found{}; ::stat(paths[i].c_str(), &found) == 0)
-      text += fmt::format(" {} {} {} {}", found.st_ino, found.st_size, found.st_ctim.tv_sec, found.st_ctim.tv_nsec);
+      text += fmt::format(" {} {} {} {}", found.st_ino, found.st_size, found.st_ctim.tv_sec,
+                          found.st_ctim.tv_nsec);
   return static_cast<std::int64_t>(name_hash(text));
 }
 
@@ -48,11 +49,13 @@ Holdings holdings_of(const std::vector<std::int64_t>& keys, const Texts& paths, 
   Holdings all;
   std::map<std::int64_t, std::size_t> hosts;
   for (int rank = 0; rank < control.size(); ++rank) {
-    const std::size_t host = hosts.try_emplace(keys[static_cast<std::size_t>(rank)], hosts.size()).first->second;
+    const std::size_t host =
+        hosts.try_emplace(keys[static_cast<std::size_t>(rank)], hosts.size()).first->second;
     all.ranks.resize(hosts.size());
     all.ranks[host].push_back(rank);
   }
-  const std::string own = data::pack_records({host_name(), data::pack_records(paths), data::pack_records(fingerprints)});
+  const std::string own =
+      data::pack_records({this_host(), data::pack_records(paths), data::pack_records(fingerprints)});
   for (const std::vector<int>& ranks : all.ranks) {
     const Texts parts = data::unpack_records(control.broadcast(own, ranks.front()));
     const Texts listed = data::unpack_records(parts[1]), hashes = data::unpack_records(parts[2]);
@@ -62,8 +65,10 @@ Holdings holdings_of(const std::vector<std::int64_t>& keys, const Texts& paths, 
       file.holders.push_back(all.names.size() - 1);
       if (file.fingerprint != hashes[i])
         throw comm::SharedError(Error(Fault::data,
-            fmt::format("the data file '{}' differs between {} and {}", listed[i], all.names[file.holders[0]], all.names.back()),
-            "copy the current file to every host; if each host has its own shard, give the files different names"));
+                                      fmt::format("the data file '{}' differs between {} and {}", listed[i],
+                                                  all.names[file.holders[0]], all.names.back()),
+                                      "copy the current file to every host; if each host has its own shard, "
+                                      "give the files different names"));
     }
   }
   return all;
@@ -84,7 +89,9 @@ void assign_readers(Holdings& all) {
 Texts record_of(const Holdings& all) {
   Texts record;
   for (const auto& [path, file] : all.files)
-    record.insert(record.end(), {path, file.fingerprint, fmt::format("{}", fmt::join(all.ranks[file.holders[0]], ",")), all.names[file.holders[0]]});
+    record.insert(record.end(),
+                  {path, file.fingerprint, fmt::format("{}", fmt::join(all.ranks[file.holders[0]], ",")),
+                   all.names[file.holders[0]]});
   return record;
 }
 
@@ -96,18 +103,24 @@ std::string change_since(const Texts& earlier, const Holdings& all, const std::s
     const bool is_gone = found == all.files.end();
     if (is_gone || found->second.fingerprint != earlier[i + 1])
       throw Error(Fault::data,
-                  fmt::format("the shard '{}', which this run read on {}, {}", earlier[i], earlier[i + 3], is_gone ? "is on none of the hosts" : "has changed"),
+                  fmt::format("the shard '{}', which this run read on {}, {}", earlier[i], earlier[i + 3],
+                              is_gone ? "is on none of the hosts" : "has changed"),
                   "restore the file or its host; to resume with other data, list the files in " + key);
     const std::size_t host = found->second.holders[0];
-    if (const std::string now = fmt::format("{}", fmt::join(all.ranks[host], ",")); note.empty() && now != earlier[i + 2])
-      note = fmt::format("the hosts have changed, so the current epoch may repeat or skip samples: '{}' was read by rank(s) {}, and now by rank(s) {}", earlier[i], earlier[i + 2], now);
+    if (const std::string now = fmt::format("{}", fmt::join(all.ranks[host], ","));
+        note.empty() && now != earlier[i + 2])
+      note = fmt::format(
+          "the hosts have changed, so the current epoch may repeat or skip samples: '{}' was read by rank(s) "
+          "{}, and now by rank(s) {}",
+          earlier[i], earlier[i + 2], now);
   }
   return note;
 }
 
 }  // namespace
 
-HostFiles::HostFiles(const Config& config, comm::Control& control, const std::string& resumed) : config_(config) {
+HostFiles::HostFiles(const Config& config, comm::Control& control, const std::string& resumed)
+    : config_(config) {
   if (!config.untracked().section("data").text("stage_in").empty()) return;  // all copy the files of rank 0
   for (const char* section : {"data", "eval"}) compare(section, control, resumed);
   if (shards("data") != nullptr) config_ = config_.with({"data.sharding=global"});
@@ -119,13 +132,15 @@ void HostFiles::compare(const std::string& section, comm::Control& control, cons
   const Texts patterns = config_.untracked().section(section).texts("files");
   // The stored record has the patterns, the argument of fingerprint_of(), and record_of().
   const bool reads = control.rank() == 0 && !resumed.empty();
-  const Texts stored = data::unpack_records(control.broadcast(reads ? read_small_file(resumed + "/" + kShardsFile + section) : ""));
+  const Texts stored = data::unpack_records(
+      control.broadcast(reads ? read_small_file(resumed + "/" + kShardsFile + section) : ""));
   if (control.size() == 1 && stored.empty()) return;
   Texts paths, fingerprints;
   std::vector<double> matches;
   for (const std::string& pattern : patterns) try {
       matches.push_back(0);
-      std::ranges::move(data::expand_globs({pattern}, data::glob_order_of(settings)), std::back_inserter(paths));
+      std::ranges::move(data::expand_globs({pattern}, data::glob_order_of(settings)),
+                        std::back_inserter(paths));
       matches.back() = 1;
     } catch (const Error& error) {  // another host may have it
       if (!std::string_view(error.what()).starts_with("there is no file")) throw;
@@ -140,8 +155,10 @@ void HostFiles::compare(const std::string& section, comm::Control& control, cons
   std::vector<std::int64_t> keys = control.gather(view);
   if (std::ranges::find(keys, view) - keys.begin() == control.rank())
     for (const std::string& path : paths) fingerprints.push_back(data::fingerprint_of(path, files));
-  const std::vector<std::int64_t> views = keys, contents = control.gather(static_cast<std::int64_t>(name_hash(data::pack_records(fingerprints))));
-  for (std::int64_t& each : keys) each = contents[static_cast<std::size_t>(std::ranges::find(views, each) - views.begin())];
+  const std::vector<std::int64_t> views = keys, contents = control.gather(static_cast<std::int64_t>(
+                                                    name_hash(data::pack_records(fingerprints))));
+  for (std::int64_t& each : keys)
+    each = contents[static_cast<std::size_t>(std::ranges::find(views, each) - views.begin())];
   const bool are_copies = std::ranges::count(keys, keys[0]) == control.size();
   if (are_copies && stored.empty()) return;
 
@@ -149,41 +166,56 @@ void HostFiles::compare(const std::string& section, comm::Control& control, cons
   assign_readers(all);
   const bool same_setting = !control.any(named != data::pack_records(patterns));
   if (same_setting) control.sum(matches);
-  const auto own = static_cast<std::size_t>(std::ranges::find_if(all.ranks, [&](const auto& ranks) { return std::ranges::count(ranks, control.rank()) > 0; }) - all.ranks.begin());
+  const auto own = static_cast<std::size_t>(
+      std::ranges::find_if(all.ranks,
+                           [&](const auto& ranks) { return std::ranges::count(ranks, control.rank()) > 0; }) -
+      all.ranks.begin());
   YamlValue read{YamlForm::list, {}};
   control.run_on_all([&] {
     if (continues) notes_.push_back(change_since(data::unpack_records(stored[2]), all, key));
     if (const auto none = std::ranges::find(matches, 0); same_setting && none != matches.end())
-      throw Error(Fault::data, "no host has a file '" + patterns[static_cast<std::size_t>(none - matches.begin())] + "'", "check " + key);
+      throw Error(Fault::data,
+                  "no host has a file '" + patterns[static_cast<std::size_t>(none - matches.begin())] + "'",
+                  "check " + key);
     if (are_copies) return;
     if (!same_setting && settings.text("sharding") != "files")
-      throw Error(Fault::data, "the ranks name different files in " + key + ", and their data differs",
-                  "copy the current files to every host; if each host has its own shard, set data.sharding=files");
+      throw Error(
+          Fault::data, "the ranks name different files in " + key + ", and their data differs",
+          "copy the current files to every host; if each host has its own shard, set data.sharding=files");
     for (const std::string& path : paths)
       if (const auto file = all.files.find(path); file == all.files.end())
-        throw Error(Fault::data, "'" + path + "' is a copy of a shard that has another name on " + all.names[own], "give copies the same name");
+        throw Error(Fault::data,
+                    "'" + path + "' is a copy of a shard that has another name on " + all.names[own],
+                    "give copies the same name");
       else if (file->second.holders[0] == own)
         read.items.push_back({path, true});
     if (read.items.empty() && section == "data")
-      throw Error(Fault::data, all.names[own] + " has no file of data.files that is not read by another host", "give it a shard or a copy of all files, or leave it out");
+      throw Error(Fault::data, all.names[own] + " has no file of data.files that is not read by another host",
+                  "give it a shard or a copy of all files, or leave it out");
   });
   records_[section] = data::pack_records({named, std::to_string(files), data::pack_records(record_of(all))});
   if (are_copies) return;
   config_ = config_.with({key + "=" + to_text(read)});
   const std::vector<int>& ranks = all.ranks[own];
-  const auto gather = [&control, hosts = all.ranks, leads = ranks[0] == control.rank()](const std::string& text) {
+  const auto gather = [&control, hosts = all.ranks,
+                       leads = ranks[0] == control.rank()](const std::string& text) {
     Texts texts = control.gather(leads ? text : ""), first;
-    for (const std::vector<int>& host : hosts) first.push_back(std::move(texts[static_cast<std::size_t>(host[0])]));
+    for (const std::vector<int>& host : hosts)
+      first.push_back(std::move(texts[static_cast<std::size_t>(host[0])]));
     return first;
   };
-  shards_[section] = {own, static_cast<int>(std::ranges::find(ranks, control.rank()) - ranks.begin()), static_cast<int>(ranks.size()), gather};
-  notes_.push_back(fmt::format("the {} files of {} are shards on {} hosts, each of which reads its own", all.files.size(), key, all.ranks.size()));
+  shards_[section] = {own, static_cast<int>(std::ranges::find(ranks, control.rank()) - ranks.begin()),
+                      static_cast<int>(ranks.size()), gather};
+  notes_.push_back(fmt::format("the {} files of {} are shards on {} hosts, each of which reads its own",
+                               all.files.size(), key, all.ranks.size()));
 }
 
 void HostFiles::store(const std::string& run_directory) const {
   for (const auto& [section, record] : records_)
-    if (const std::error_code failure = replace_file_durably(run_directory + "/" + kShardsFile + section, record))
-      throw Error(Fault::checkpoint, "cannot record the shards in '" + run_directory + "': " + failure.message());
+    if (const std::error_code failure =
+            replace_file_durably(run_directory + "/" + kShardsFile + section, record))
+      throw Error(Fault::checkpoint,
+                  "cannot record the shards in '" + run_directory + "': " + failure.message());
 }
 
 }  // namespace lockstep::trainer

@@ -45,7 +45,9 @@ class BuiltinWorkload final : public ConfiguredWorkload {
     });
     return {.synchronised_norm =
                 declared && settings.boolean(kKey) ? "model." + model + "." + std::string(kKey) : "",
-            .rank_dependent_order = shards("data") != nullptr ? "shards on the hosts" : settings_.text("sharding") == "files" ? "data.sharding=files" : "",
+            .rank_dependent_order = shards("data") != nullptr               ? "shards on the hosts"
+                                    : settings_.text("sharding") == "files" ? "data.sharding=files"
+                                                                            : "",
             .check = [&recipe = config()] {
               static_cast<void>(configured_model(recipe));
               static_cast<void>(uses_pseudo_labels(recipe));
@@ -152,14 +154,17 @@ class BuiltinWorkload final : public ConfiguredWorkload {
   }
 
  private:
-  [[nodiscard]] const data::Hosts* shards(const char* section) const { return files_ ? files_->shards(section) : nullptr; }
+  [[nodiscard]] const data::Hosts* shards(const char* section) const {
+    return files_ ? files_->shards(section) : nullptr;
+  }
 
   std::optional<HostFiles> files_;
   Options settings_;
   Device device_;
   SharedSurvey survey_;
   std::optional<StageIn> stage_in_;
-  std::unique_ptr<data::Dataset> train_set_, eval_set_;  ///< the latter is null if this host evaluates nothing
+  std::unique_ptr<data::Dataset> train_set_,
+      eval_set_;  ///< the latter is null if this host evaluates nothing
   std::optional<data::DatasetSource> training_, evaluation_;
   const models::Graph* graph_ = nullptr;  ///< owned by the module
 };

@@ -19,10 +19,10 @@ inline constexpr const char* kScriptFile = "script.json";
 inline constexpr const char* kDoctorReportFile = "doctor.json";
 inline constexpr const char* kCheckpointsDirectory = "checkpoints";
 inline constexpr const char* kUsageDirectory = ".usage";
-inline constexpr const char* kSurveyFile = ".survey";  ///< the metadata of many data files
+inline constexpr const char* kSurveyFile = ".survey";   ///< the metadata of many data files
 inline constexpr const char* kShardsFile = ".shards-";  ///< followed by "data" or "eval"
-inline constexpr const char* kClaimFile = ".claim";    ///< the lock of the directory
-inline constexpr const char* kRemoteFile = ".remote";  ///< the checkpoints are on another host's disk
+inline constexpr const char* kClaimFile = ".claim";     ///< the lock of the directory
+inline constexpr const char* kRemoteFile = ".remote";   ///< the checkpoints are on another host's disk
 
 // The ranks and their supervisor communicate through these files (launch/relaunch/job_files.h).
 inline constexpr const char* kStartsFile = ".starts";

@@ -205,9 +205,11 @@ static Evaluation evaluate_set(Replica& replica, FlatSpan values, const data::Da
   const std::int64_t most = source.spec().portion.most;
   // With data in shards, every rank runs as many microbatches as the busiest one.
   const double share = static_cast<double>(samples) / static_cast<double>(source.spec().samples);
-  const auto own = static_cast<std::int64_t>(std::ceil(share * static_cast<double>(most) / static_cast<double>(options.microbatch)));
-  const data::Shard shard = most > 0 ? data::shard_of(control.rank(), control.size(), own * control.size())
-                                     : evaluation_share(samples, options.microbatch, control.rank(), control.size());
+  const auto own = static_cast<std::int64_t>(
+      std::ceil(share * static_cast<double>(most) / static_cast<double>(options.microbatch)));
+  const data::Shard shard =
+      most > 0 ? data::shard_of(control.rank(), control.size(), own * control.size())
+               : evaluation_share(samples, options.microbatch, control.rank(), control.size());
   const auto loader = source.make_loader(
       {.seed = options.seed,
        .microbatch = options.microbatch,
@@ -230,7 +232,8 @@ static Evaluation evaluate_set(Replica& replica, FlatSpan values, const data::Da
   for (; done < shard.count && !(options.give_up && options.give_up()); ++done) {
     Microbatch batch = loader->next();
     if (most == 0)
-      batch.rows = std::clamp<std::int64_t>(samples - (shard.first + done) * options.microbatch, 0, batch.rows);
+      batch.rows =
+          std::clamp<std::int64_t>(samples - (shard.first + done) * options.microbatch, 0, batch.rows);
     pass.rows = batch.rows;
     try {
       evaluator.add(batch, pass, compute);

@@ -103,11 +103,11 @@ void list_fields(JsonFields& field, RunEvent& self) {
   } else if (self.event == "evaluation") {
     LOCKSTEP_FIELDS(eval, best);
     field.when(!self.mode.empty(), "mode", self.mode);
-  } else if (self.event == "checkpoint") {
+  } else if (self.event == "checkpoint" || self.event == "save") {
     LOCKSTEP_FIELDS(path);
   } else if (self.event == "throughput") {
     LOCKSTEP_FIELDS(samples_per_step, samples_per_s);
-  } else if (self.event == "note") {
+  } else if (self.event == "note" || self.event == "level") {
     LOCKSTEP_FIELDS(text);
   } else {
     for (const auto& each : self.values)

@@ -364,6 +364,11 @@ std::string Checkpointer::save_concurrently(Progress at) noexcept {
   return newest_text(at) + lost;
 }
 
+std::string Checkpointer::stopped_text() const {
+  const bool is_job = std::getenv("LOCKSTEP_RELAUNCH") != nullptr && std::getenv("SLURM_JOB_ID") != nullptr;
+  return newest_text(run_.progress, is_job ? "" : kResume) + lost_;
+}
+
 std::string Checkpointer::text_after(const Error& error) const {
   const Fault fault = error.fault();
   if (fault != Fault::config && fault != Fault::data && fault != Fault::diverged) return newest_text();

@@ -70,6 +70,8 @@ class Checkpointer {
   [[nodiscard]] std::string save_concurrently(Progress at) noexcept;
   /// Describes the newest checkpoint (path, steps, age, and what a rescue has lost) for a message.
   [[nodiscard]] std::string newest_text() const { return newest_text(run_.progress) + lost_; }
+  /// The same after a stop, which a batch job of `lockstep slurm` resumes by itself.
+  [[nodiscard]] std::string stopped_text() const;
   /// Likewise, but does not advise --resume if a resumed run would meet the same error.
   [[nodiscard]] std::string text_after(const Error& error) const;
   /// Duration of the longest save in seconds; 0 before the first.

@@ -181,7 +181,8 @@ void RunContext::autotune_and_connect(const StateReader& state, StepOptions& ste
 void RunContext::make_engine(const StateReader& state, std::int64_t first_step) {
   const SlotLayout& layout = replica.store().layout();
   StepOptions step = step_options(config, plan, device, saved.point.has_value());
-  if (workload->training_data().spec().portion.ranks > 0 && std::exchange(step.record, StepOptions::Record::never) != StepOptions::Record::never)
+  if (workload->training_data().spec().portion.ranks > 0 &&
+      std::exchange(step.record, StepOptions::Record::never) != StepOptions::Record::never)
     note("running in eager mode, without a CUDA graph: microbatches from shards vary in size");
   step.mask.host = label_counts.get();
   step.ema.first_step = first_step;

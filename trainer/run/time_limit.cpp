@@ -76,8 +76,7 @@ std::string TimeLimit::shortfall(const Progress& at, std::int64_t steps) {
   const auto reachable = static_cast<std::int64_t>(usable / elapsed * static_cast<double>(counted));
   return "training will not finish within the time limit: ETA " + duration_text(wanted) + ", time limit in " +
          duration_text(left_s()) + "; the run will save a checkpoint and stop after about step " +
-         std::to_string(at.done + std::max<std::int64_t>(0, reachable)) + " of " + std::to_string(steps) +
-         "; continue it with --resume";
+         std::to_string(at.done + std::max<std::int64_t>(0, reachable)) + " of " + std::to_string(steps);
 }
 
 Clock::time_point job_end(const Options& run, const std::optional<SlurmJob>& job) {

@@ -188,7 +188,7 @@ class TrainingLoop {
   }
 
   Outcome finish() {
-    if (stop_.agreed()) run_.note(checkpointer_.newest_text());
+    if (stop_.agreed()) run_.note(checkpointer_.stopped_text());
     RunEnd end{.status = stop_.agreed() ? "stopped" : "done",
                .steps = progress_.done,
                .parameter_hash = run_.replica.store().parameter_hash(),

@@ -103,8 +103,11 @@ BatchPlan plan_of(const Config& config, const data::DataSource& source, int rank
                                 });
   if (const std::int64_t most = source.spec().portion.most; most > 0) {
     // Every rank has room for the busiest one's part of a step.
-    const auto parts = [](std::int64_t all, std::int64_t each) { return data::steps_of(all, each, data::Tail::wrap); };
-    const std::int64_t rows = parts(most, plan.steps_per_epoch), given = config.section("batch").integer("microbatch");
+    const auto parts = [](std::int64_t all, std::int64_t each) {
+      return data::steps_of(all, each, data::Tail::wrap);
+    };
+    const std::int64_t rows = parts(most, plan.steps_per_epoch),
+                       given = config.section("batch").integer("microbatch");
     plan.shard = data::shard_of(rank, ranks, ranks * (given > 0 ? parts(rows, given) : 1));
     plan.microbatch = parts(rows, plan.shard.count);
   }

@@ -20,7 +20,7 @@ namespace lockstep::data {
 inline constexpr std::size_t kFewestSurveyedFiles = 16;
 /// The attributes of groups whose values are compared between files. Others, such as a date, may differ.
 inline constexpr std::string_view kComparedAttributes[] = {"classes", "class_names", "mean",   "deviation",
-                                                    "table",   "tokenizer",   "sources"};
+                                                           "table",   "tokenizer",   "sources"};
 
 /// Opens a file once, and returns its record, which other processes can use. `files` is the number of files
 /// that share the memory for labels. An `earlier` record is returned if the file's size and time of

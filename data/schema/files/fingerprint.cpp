@@ -21,7 +21,8 @@ std::string rows_hash(const Hdf5Array& array, std::int64_t budget) {
   std::string text = storage.type + storage.shape.text();
   for (const std::string& member : array.members()) text += rows_hash(array.member(member), budget / 4);
   if (storage.shape.count() == 0 || (!storage.dtype && storage.type != "string")) return text;
-  const std::int64_t rows = storage.shape.rank() > 0 ? storage.shape[0] : 1, each = storage.shape.count() / rows;
+  const std::int64_t rows = storage.shape.rank() > 0 ? storage.shape[0] : 1,
+                     each = storage.shape.count() / rows;
   const auto element = static_cast<std::int64_t>(size_of(storage.dtype.value_or(Dtype::i64)));
   const std::int64_t least_read = element * std::max(each, storage.chunk.count());
   const bool whole = rows * each * element <= budget;
@@ -54,7 +55,8 @@ std::string fingerprint_of(const std::string& path, std::int64_t files) {
         datasets.push_back((group.depth == 0 ? "/" : group.path + "/") + name);
     }
     for (const std::string& name : datasets) try {
-        text += name + rows_hash(file.dataset(name), kHashedBytes / std::min(files, kHashedFiles) / std::ssize(datasets));
+        text += name + rows_hash(file.dataset(name),
+                                 kHashedBytes / std::min(files, kHashedFiles) / std::ssize(datasets));
         for (const std::string& key : file.attributes(name)) text += key + file.attribute_shown(name, key);
       } catch (const Error&) {  // training may not need this one
         text += name;

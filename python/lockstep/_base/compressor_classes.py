@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import copy
+import difflib
 import functools
 import importlib.util
 import inspect
@@ -16,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from .library import CONFIG, LockstepError
-from .messages import as_error
+from .messages import as_error, warn_at_once
 
 INTERFACE = (
     "compress(tensor) must return a payload, which is a tensor or a list of tensors, and a "
@@ -49,6 +50,10 @@ def register(compressor: Any, name: str = "") -> str:
                 f"nothing would call {method}() of the compressor {kind.__name__}",
                 "call it in compress(); for error feedback, set compress.own.feedback=true",
             )
+    unused = set(dir(compressor)) - _names_in(kind)
+    for optional in {"aggregate", "average"}.difference(dir(compressor)):
+        for near in difflib.get_close_matches(optional, unused, cutoff=0.8):
+            warn_at_once(f"nothing uses '{near}' of {kind.__name__}; did you mean '{optional}'?")
     name = name or kind.__name__
     while classes.setdefault(name, compressor) is not compressor:
         name += "+"

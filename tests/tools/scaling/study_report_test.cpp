@@ -75,12 +75,36 @@ TEST(StudyReport, gives_the_bytes_sent_and_opens_with_its_conclusion) {
   EXPECT_PRED2(holds, file_of(study, "scaling.md"), "| MB sent |");
   EXPECT_PRED2(holds, file_of(study, "scaling.md"), "| 2.00 |");
   EXPECT_PRED2(holds, file_of(study, "scaling.csv"),
-               ",wire_bytes_per_step,mean_wire_bytes_per_step,link_ms\n");
-  EXPECT_PRED2(holds, file_of(study, "scaling.csv"), ",8e+06,,\n");
+               ",wire_bytes_per_step,mean_wire_bytes_per_step,link_ms,busbw_gb_s,link_share,");
+  EXPECT_PRED2(holds, file_of(study, "scaling.csv"), ",8e+06,,,0.16,,0\n");
   const std::vector<std::string> findings = study_report(study).findings;
   EXPECT_PRED2(holds, findings.front(), "(weak scaling): allreduce.name=tree, compress.name=int8, with");
   EXPECT_EQ(
       std::ranges::count_if(findings, [](const auto& each) { return each.starts_with("Weak scaling"); }), 2);
+}
+
+TEST(StudyReport, leads_with_its_result_on_one_screen) {
+  Study study = swept_study();
+  study.config = "debug:\n  link: 1600Mbit,1us  # --set\n";
+  for (int note = 0; note < 50; ++note) study.add_note("Caveat " + std::to_string(note) + ".");
+  const std::string screen = terminal_text(study_report(study)), page = file_of(study, "report.html");
+  EXPECT_LE(std::ranges::count(screen, '\n'), 30);
+  EXPECT_FALSE(std::regex_search(screen, std::regex(".{101}"))) << screen;
+  // 8 MB in 50 ms.
+  EXPECT_TRUE(std::regex_search(screen, std::regex("ring, none +2 +150 .* 8.00 +1280 +80.0\n"))) << screen;
+  std::size_t at = 0;
+  for (const char* part : {"; efficiency", "bottleneck on", "Highest throughput", "<svg", "is simulated", "Caveat 49"}) {
+    EXPECT_LT(at, page.find(part)) << part;
+    at = page.find(part);
+  }
+  EXPECT_EQ(page.find("network is simulated"), page.rfind("network is simulated"));
+}
+
+TEST(StudyReport, flags_an_efficiency_that_a_slow_reference_explains) {
+  Study study = weak_study();
+  EXPECT_FALSE(holds(terminal_text(study_report(study)), "implausible"));
+  for (Launch& launch : study.points[0].launches) launch.step_ms = 440;
+  EXPECT_PRED2(holds, terminal_text(study_report(study)), "efficiency of 4.00 on 6 ranks is implausible");
 }
 
 TEST(StudyReport, compares_each_swept_value_in_a_sentence) {
@@ -198,7 +222,8 @@ TEST(StudyReport, every_file_discloses_emulation) {
 
 TEST(StudyReport, the_ideal_line_is_straight_and_the_forecast_dashed_with_a_band) {
   Study study = weak_study();
-  EXPECT_FALSE(holds(file_of(study, "speedup.svg"), "stroke-dasharray=\"6 4\""));
+  const std::string measured = file_of(study, "speedup.svg");
+  EXPECT_EQ(file_of(study, "forecast.svg"), "");
   study.outlook.points = {{.mode = Mode::weak,
                            .ranks = 1024,
                            .batch = 32768,
@@ -207,7 +232,8 @@ TEST(StudyReport, the_ideal_line_is_straight_and_the_forecast_dashed_with_a_band
                            .nodes = 512,
                            .speedup_low = 300,
                            .speedup_high = 500}};
-  const std::string svg = file_of(study, "speedup.svg");
+  EXPECT_EQ(file_of(study, "speedup.svg"), measured);
+  const std::string svg = file_of(study, "forecast.svg");
   for (const char* part :
        {"xmlns=", "stroke-dasharray=\"6 4\"", "class=\"band\"", "nodes (2 ranks per node)"})
     EXPECT_PRED2(holds, svg, part);

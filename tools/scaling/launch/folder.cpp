@@ -57,7 +57,7 @@ bool is_measured(const Point& point) { return !point.launches.empty(); }
 void publish_report(const Study& study, const std::string& folder) {
   const StudyReport report = study_report(study);
   const std::string files = write_report(study, report, folder);
-  std::printf("%sresults  %s, scaling.json\n", terminal_text(report).c_str(), files.c_str());
+  std::printf("%sresults  %s\n", terminal_text(report).c_str(), files.c_str());
   std::fflush(stdout);
 }
 
@@ -164,6 +164,10 @@ int run_study(const Rounds& rounds, const ForecastRequest& forecast, const Signa
       (!study.chooses || !forecast.ranks.empty()) && (!study.script || calibrates_script(study, forecast));
   if (running && largest > 0 && calibrates)
     attempt([&] { running = calibrate(rounds, signals, study, largest); });
+  attempt([&] {
+    study.network =
+        forecast::merged_network(forecast::read_calibration(rounds.folder)).value_or(study.network);
+  });
   const bool measured = !rows_of(study).empty();
   if (measured) attempt([&] { study.outlook = outlook_of(forecast, study, rounds.folder); });
   if (missing_trainings(rounds, study) > 0) attempt(write_interim_report);

@@ -34,7 +34,7 @@ class CurveForecast {
   }
 
   /// Returns the notes on what was measured and assumed, which other curves may share.
-  [[nodiscard]] std::vector<std::string> add_to(StudyForecast& outlook) const {
+  [[nodiscard]] std::vector<std::string> add_to(StudyForecast& outlook, bool is_first) const {
     std::vector<forecast::ForecastRow> rows;
     for (const int ranks : request_.ranks) {
       try {
@@ -42,18 +42,19 @@ class CurveForecast {
         outlook.points.push_back(predicted(rows.back()));
       } catch (const Error& error) {
         if (error.fault() != Fault::config) throw;
-        outlook.notes.push_back(fmt::format("No forecast of {} scaling on {} ranks: {}.",
-                                            mode_name(curve_.mode), ranks, error.what()));
+        outlook.notes.push_back(fmt::format("No forecast of {} scaling on {} ranks{}: {}.",
+                                            mode_name(curve_.mode), ranks,
+                                            settings_text(curve_.settings, " with "), error.what()));
       }
     }
     std::vector<std::string> notes = forecast::batch_notes(load_, rows);
     if (study_.script) notes.push_back("The script is simulated " + load_.note + ".");
     std::ranges::move(forecaster_.notes(rows), std::back_inserter(notes));
     for (const forecast::PointCheck& check : forecaster_.checks())
-      outlook.checks.push_back(
-          {curve_.mode, check.measured.ranks, 1e3 * check.measured.step_s, 1e3 * check.simulated.step_s});
+      outlook.checks.push_back({curve_.mode, check.measured.ranks, 1e3 * check.measured.step_s,
+                                1e3 * check.simulated.step_s, settings_text(curve_.settings)});
     if (outlook.machine.empty()) outlook.machine = machine_text();
-    if (!rows.empty()) add_alternatives(rows.back(), outlook);
+    if (!rows.empty() && is_first) add_alternatives(rows.back(), outlook);
     return notes;
   }
 
@@ -67,6 +68,8 @@ class CurveForecast {
     const forecast::Machine machine = forecaster_.machine(load_, curve_.mode);
     const std::string link = machine.across_costs.gap_s
                                  ? "measured network of " + forecast::describe_link(machine.across)
+                             : !request_.overrides.across && !simulated_link_of(study_, curve_).empty()
+                                 ? "the simulated network"
                                  : "network " + request_.link + " (assumed)";
     return fmt::format("{}, {} per node", link, ranks_text(machine.ranks_per_node));
   }
@@ -75,7 +78,7 @@ class CurveForecast {
     return {.mode = curve_.mode,
             .ranks = row.ranks,
             .batch = row.batch,
-            .schedule = row.schedule,
+            .schedule = row.schedule + (row.level.empty() ? "" : ", " + row.level),
             .step_ms = 1e3 * row.step_s,
             .compute_ms = 1e3 * row.compute_s,
             .even_ms = 1e3 * row.even_s,
@@ -84,7 +87,8 @@ class CurveForecast {
             .speedup_low = row.speedup_low,
             .speedup_high = row.speedup_high,
             .unexplained_ms = 1e3 * row.unexplained_s,
-            .default_link = forecaster_.uses_default_link(row)};
+            .default_link = forecaster_.uses_default_link(row),
+            .settings = settings_text(curve_.settings)};
   }
 
   [[nodiscard]] double samples_per_s(const forecast::StepLoad& load, int ranks) const {
@@ -152,15 +156,17 @@ StudyForecast outlook_of(const ForecastRequest& request, const Study& study, con
   if (request.ranks.empty()) return outlook;
   const forecast::Calibration calibration = forecast::read_calibration(folder);
   std::map<Mode, std::vector<std::string>> notes;
-  for (const Mode mode : {Mode::strong, Mode::weak}) {
-    const auto curve = std::ranges::find(study.curves, mode, &Curve::mode);
-    if (curve == study.curves.end()) continue;
-    const forecast::Measurements measured = forecast::study_measurements(study, *curve, calibration);
+  for (const Curve& curve : study.curves) {
+    const forecast::Measurements measured = forecast::study_measurements(study, curve, calibration);
     if (measured.points.empty()) continue;
-    if (outlook.machine.empty() && !curve->settings.empty())
-      outlook.notes.push_back("The forecast uses the first configuration of the sweep, " +
-                              settings_text(curve->settings) + ".");
-    notes[mode] = CurveForecast(request, study, *curve, measured).add_to(outlook);
+    const bool is_first = !notes.contains(curve.mode);
+    try {
+      // The other variants share the assumptions of the first, and have their errors in a table.
+      notes.emplace(curve.mode, CurveForecast(request, study, curve, measured).add_to(outlook, is_first));
+    } catch (const Error& error) {
+      if (is_first || error.fault() != Fault::config) throw;
+      outlook.notes.push_back(settings_text(curve.settings, "No forecast with ") + ": " + error.what() + ".");
+    }
   }
   add_mode_notes(notes, outlook.notes);
   return outlook;

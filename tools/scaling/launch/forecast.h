@@ -18,8 +18,8 @@ struct ForecastRequest {
   forecast::MachineOverrides overrides = {};
 };
 
-/// Forecasts each scaling mode from its measured points and the calibration in `folder`, if any. For a sweep,
-/// uses the first configuration. Throws Fault::config if the forecast does not support the config.
+/// Forecasts each curve from its measured points and the calibration in `folder`, if any. Throws
+/// Fault::config if the forecast does not support the config.
 [[nodiscard]] StudyForecast outlook_of(const ForecastRequest& request, const Study& study,
                                        const std::string& folder);
 /// Runs the same config checks before anything is measured.

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import collections
-import contextlib
 import json
 import os
 from ctypes import c_int64
 from pathlib import Path
 
 from ..._base.library import call_private
-from ..._base.run_files import METRICS_FILE
+from .history import logged_steps
 
 
 class TensorBoard:
@@ -20,9 +19,7 @@ class TensorBoard:
         """Counts the steps of earlier launches, so that the curves continue them."""
         self.directory = directory
         self.lines: collections.deque[dict[str, object]] = collections.deque()
-        self.earlier_steps = 0
-        with contextlib.suppress(OSError), open(directory / METRICS_FILE, "rb") as log:
-            self.earlier_steps = sum(line.startswith(b'{"event": "step"') for line in log)
+        self.earlier_steps = logged_steps(directory)
 
     def write(self) -> None:
         if lines := [self.lines.popleft() for _ in range(len(self.lines))]:

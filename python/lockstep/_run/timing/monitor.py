@@ -9,6 +9,7 @@ import sys
 import weakref
 from array import array
 from ctypes import byref, c_int64, c_void_p
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -24,6 +25,7 @@ from ..distributed import ddp
 from ..distributed.context import Context
 from ..nonfinite.observations import Observations
 from ..observers import Observer
+from ..progress.history import History
 from ..progress.progress import Progress
 from ..progress.step_log import device_of
 from ..restart.restart import Restart
@@ -104,6 +106,7 @@ class Monitor(Observer):
         self.status: dict[str, object] = {}  # fields of status.json
         self.levels: list[tuple[int, str]] = []  # those of `auto`, each with its first step
         self.restart = restart
+        self.history = History(Path(directory.path)) if directory.rank == 0 else None
         if (job_end := os.environ.get("SLURM_JOB_END_TIME", "")).isdecimal():
             self.status["deadline_s"] = int(job_end)
         self.handle = c_void_p()
@@ -168,6 +171,7 @@ class Monitor(Observer):
     def exchange(self) -> None:
         """Collective, in each round of supervision. Updates status.json every few rounds."""
         self.rounds += 1
+        self._log_history()
         if self.rounds % ROUNDS_PER_UPDATE == 1:
             self._update(last=False)
 
@@ -175,8 +179,13 @@ class Monitor(Observer):
         """Collective, after the script. Returns fields of summary.json."""
         self.timeline.thread = 0
         self.sampler.stop()
+        self._log_history()
         fields = self._update(last=True, prints=prints)
         return {**fields, "compression_levels": self.levels} if self.levels else fields
+
+    def _log_history(self) -> None:
+        if self.history is not None:
+            self.history.add(self.levels, self.restart.latest_save())
 
     def _update(self, last: bool, prints: bool = True) -> dict[str, Any]:
         """Collective. Passes the new steps to the diagnosis, and returns fields of summary.json."""
