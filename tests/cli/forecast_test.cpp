@@ -46,10 +46,14 @@ TEST_F(ForecastCommand, tells_all_schedules_or_the_named_ones) {
 }
 
 TEST_F(ForecastCommand, follows_the_algorithm_link_and_compressor_of_the_config) {
-  const auto step_ms = [&](const std::string& more) { return rows("--ranks 16 " + more).at(0).at("step_ms"); };
+  const auto step_ms = [&](const std::string& more) {
+    return rows("--ranks 16 " + more).at(0).at("step_ms");
+  };
   for (const std::string name : {"ring", "tree"})
-    EXPECT_EQ(step_ms("--link 1Gbit --set allreduce.name=" + name), step_ms("--link 1Gbit --schedule " + name));
-  EXPECT_EQ(step_ms("--link 1Gbit --set allreduce=nccl"), step_ms("--link 1Gbit --schedule ring,double_tree"));
+    EXPECT_EQ(step_ms("--link 1Gbit --set allreduce.name=" + name),
+              step_ms("--link 1Gbit --schedule " + name));
+  EXPECT_EQ(step_ms("--link 1Gbit --set allreduce=nccl"),
+            step_ms("--link 1Gbit --schedule ring,double_tree"));
   EXPECT_EQ(step_ms("--set debug.link=10Mbit,1ms"), step_ms("--link 10Mbit,1ms"));
   EXPECT_EQ(step_ms("--link 10Mbit --set compress=auto"), step_ms("--link 10Mbit --set compress=int4"));
   EXPECT_PRED2(holds, run(words("--ranks 2 --link 1Tbit --set compress=auto")), "auto is simulated as none");

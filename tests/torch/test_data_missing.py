@@ -23,7 +23,7 @@ def test_code_of_one_column_is_a_blank_there_and_nowhere_else(table):
     def rows(mark):
         return ["a,b,y", *(f"{i % 3},{i if i % 5 else mark},{i % 2}" for i in range(30))]
 
-    said, inputs = table(rows(0), "--missing", "b=0", "--missing", "a=7")
+    said, inputs = table(rows(0), "--missing", "[b=0, a=7]")
     assert inputs == table(rows(""))[1] != table(rows(0))[1]
     assert "--missing a=7 has no effect" in said and "b=0" not in said
 

@@ -91,10 +91,11 @@ def test_an_epoch_has_each_sample_once(hosts):
     settings = "--set data.files=part*.h5 --set batch.global=9 --set train.epochs=2"
     settings += " --set data.normalise=false --set model.torch.check=false"
     hosts.run("0 1 2", "train", "net.py", *settings.split())
-    steps = [file.read_text().splitlines() for file in hosts.root.glob("?/seen-*")]
-    for epoch in slice(-28, -14), slice(-14, None):
-        seen = [int(each) for rank in steps for line in rank[epoch] for each in line.split()]
-        assert sorted(seen) == list(range(sum(SIZES)))
+    for host, size in enumerate(SIZES):  # the second has fewer samples than an epoch has steps
+        (file,) = hosts.root.glob(f"{host}/seen-*")
+        seen = [int(each) - sum(SIZES[:host]) for each in file.read_text().split()]
+        first, second = seen[-2 * size : -size], seen[-size:]  # a trial pass precedes them
+        assert sorted(first) == sorted(second) == list(range(size)) and first != second
 
 
 def test_resume_is_exact_and_names_what_has_changed(hosts):

@@ -428,7 +428,8 @@ import torch
     scripts.run("--set=compress.name=methods/signs/vote.py:Vote", ranks=3)
 
 
-def test_misspelt_aggregate_is_named(capsys):
+def test_misspelt_aggregate_is_named(capsys, monkeypatch):
+    monkeypatch.syspath_prepend(PROGRAM.parent / "share/lockstep/python")
     from lockstep._base.compressor_classes import register
 
     methods = dict(compress=print, decompress=print, agregate=print)

@@ -6,7 +6,7 @@
 #include <initializer_list>
 #include <span>
 
-#include "tools/forecast/calibration.h"
+#include "comm/link_text.h"
 
 namespace lockstep::scaling {
 
@@ -145,12 +145,14 @@ void add_bandwidth(const Study& study, Row& row) {
   row.busbw_is_least = !(row.phases.communication > 0);
   const double bytes = row.wire_bytes > 0 ? row.wire_bytes : mean(point.launches, &Launch::nominal_bytes);
   row.busbw = 1e3 * bytes / (row.busbw_is_least ? row.step_ms.value : row.phases.communication);
+  const auto changes_link = [](const std::string& each) {
+    return each.starts_with("transport") || each.starts_with("device");
+  };
   const bench::LinkTimes& times = point.nodes > 1 ? study.network.across : study.network.inside;
   if (const std::string stated = simulated_link_of(study, *row.curve); !stated.empty())
     row.link_bandwidth = 1 / comm::parse_link(stated).s_per_byte;
-  else if (times.swaps.size() > 2 && forecast::link_settings(row.curve->settings) ==
-                                         forecast::link_settings(study.curves.front().settings))
-    row.link_bandwidth = 1 / forecast::fit_link(times).line.s_per_byte;
+  else if (!times.swaps.empty() && std::ranges::none_of(row.curve->settings, changes_link))
+    row.link_bandwidth = times.sharing * times.swaps.back().first / times.swaps.back().second;
 }
 
 /// Empty unless all trainings reached the target: a mean over only those that did would flatter the point.

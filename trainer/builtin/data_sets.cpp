@@ -230,9 +230,10 @@ std::unique_ptr<data::Dataset> open_dataset(const Config& config, const data::Ho
     if (rows > own || hosts != nullptr)
       set = open_split(with(config, "data.box_rows", rows), "data", split, nullptr, hosts);
   }
-  if (hosts != nullptr && config.section("data").given("labelled_count"))
-    throw Error(Fault::config, "data.labelled_count needs all files on every host",
-                "use data.labelled_fraction");
+  if (hosts != nullptr &&
+      (config.section("data").given("labelled_count") || config.section("run").boolean("noise_scale")))
+    throw Error(Fault::config, "data.labelled_count and run.noise_scale need all files on every host",
+                "remove the setting, or copy the files");
   return data::keep_labelled_share(std::move(set), config.section("data"));
 }
 

@@ -4,11 +4,13 @@
 #include <sys/stat.h>
 
 #include <algorithm>
+#include <cmath>
 
 #include "core/config/yaml_text.h"
 #include "core/random.h"
 #include "core/system/host_name.h"
 #include "core/system/output.h"
+#include "core/text.h"
 #include "data/schema/files/file_survey.h"
 #include "data/schema/files/fingerprint.h"
 #include "data/schema/open_samples.h"
@@ -30,7 +32,20 @@ struct Holdings {
   std::vector<std::vector<int>> ranks;  ///< by host
   Texts names;                          ///< "n1 (rank 2)"
   std::map<std::string, DataFile> files;
+  std::size_t own = 0;
 };
+
+/// Adds the files that this host has to `paths`. Returns 1 for each pattern that matches here, and else 0.
+std::vector<double> expand_present(const Texts& patterns, data::GlobOrder order, Texts& paths) {
+  std::vector<double> matches(patterns.size());
+  for (std::size_t i = 0; i < patterns.size(); ++i) try {
+      std::ranges::move(data::expand_globs({patterns[i]}, order), std::back_inserter(paths));
+      matches[i] = 1;
+    } catch (const Error& error) {
+      if (!std::string_view(error.what()).starts_with("there is no file")) throw;
+    }
+  return matches;
+}
 
 /// Equal on ranks that share a file system. Every rank calls it, so it looks at few files.
 std::int64_t view_of(const Texts& paths) {
@@ -43,6 +58,19 @@ std::int64_t view_of(const Texts& paths) {
   return static_cast<std::int64_t>(name_hash(text));
 }
 
+/// Collective. The first rank of each view computes its `fingerprints`. Returns their hash for every rank.
+std::vector<std::int64_t> compare_contents(std::int64_t view, const Texts& paths, std::int64_t files,
+                                           Texts& fingerprints, comm::Control& control) {
+  const std::vector<std::int64_t> views = control.gather(view);
+  const auto first_with = [&](std::int64_t each) { return std::ranges::find(views, each) - views.begin(); };
+  if (first_with(view) == control.rank())
+    for (const std::string& path : paths) fingerprints.push_back(data::fingerprint_of(path, files));
+  auto hashes = control.gather(static_cast<std::int64_t>(name_hash(data::pack_records(fingerprints))));
+  for (std::size_t rank = 0; rank < views.size(); ++rank)
+    hashes[rank] = hashes.begin()[first_with(views[rank])];
+  return hashes;
+}
+
 /// Collective. Ranks with the same `keys` form a host, whose first rank has the `fingerprints`.
 Holdings holdings_of(const std::vector<std::int64_t>& keys, const Texts& paths, const Texts& fingerprints,
                      comm::Control& control) {
@@ -53,6 +81,7 @@ Holdings holdings_of(const std::vector<std::int64_t>& keys, const Texts& paths, 
         hosts.try_emplace(keys[static_cast<std::size_t>(rank)], hosts.size()).first->second;
     all.ranks.resize(hosts.size());
     all.ranks[host].push_back(rank);
+    if (rank == control.rank()) all.own = host;
   }
   const std::string own =
       data::pack_records({this_host(), data::pack_records(paths), data::pack_records(fingerprints)});
@@ -83,6 +112,29 @@ void assign_readers(Holdings& all) {
       std::ranges::stable_sort(file.holders, {}, [&](std::size_t host) { return load[host]; });
       load[file.holders[0]] += 1 / static_cast<double>(all.ranks[file.holders[0]].size());
     }
+}
+
+YamlValue files_to_read(const Holdings& all, const Texts& paths) {
+  YamlValue read{YamlForm::list, {}};
+  for (const std::string& path : paths) {
+    if (!all.files.contains(path))
+      throw Error(Fault::data, "the shard '" + path + "' has another name on " + all.names[all.own],
+                  "give copies the same name");
+    if (all.files.at(path).holders[0] == all.own) read.items.push_back({path, true});
+  }
+  return read;
+}
+
+data::Hosts hosts_of(const Holdings& all, comm::Control& control) {
+  const std::vector<int>& ranks = all.ranks[all.own];
+  const auto index = static_cast<int>(std::ranges::find(ranks, control.rank()) - ranks.begin());
+  return {all.own, index, static_cast<int>(ranks.size()),
+          [&control, hosts = all.ranks, index](const std::string& text) {
+            Texts texts = control.gather(index == 0 ? text : ""), first;
+            for (const std::vector<int>& host : hosts)
+              first.push_back(std::move(texts[static_cast<std::size_t>(host[0])]));
+            return first;
+          }};
 }
 
 /// Four texts per file: its path, its fingerprint, the ranks that read it, and their host.
@@ -137,28 +189,15 @@ void HostFiles::compare(const std::string& section, comm::Control& control, cons
   if (control.size() == 1 && stored.empty()) return;
   Texts paths, fingerprints;
   std::vector<double> matches;
-  for (const std::string& pattern : patterns) try {
-      matches.push_back(0);
-      std::ranges::move(data::expand_globs({pattern}, data::glob_order_of(settings)),
-                        std::back_inserter(paths));
-      matches.back() = 1;
-    } catch (const Error& error) {  // another host may have it
-      if (!std::string_view(error.what()).starts_with("there is no file")) throw;
-    }
+  control.run_on_all([&] { matches = expand_present(patterns, data::glob_order_of(settings), paths); });
   const std::int64_t view = view_of(paths);
   if (!control.any(control.broadcast(std::to_string(view)) != std::to_string(view)) && stored.empty()) return;
 
   const std::string named = control.broadcast(data::pack_records(patterns));
   const bool continues = !stored.empty() && stored[0] == named;
-  const auto most = static_cast<std::int64_t>(control.maximum(static_cast<double>(paths.size())));
-  const std::int64_t files = continues ? std::stoll(stored[1]) : most;
-  std::vector<std::int64_t> keys = control.gather(view);
-  if (std::ranges::find(keys, view) - keys.begin() == control.rank())
-    for (const std::string& path : paths) fingerprints.push_back(data::fingerprint_of(path, files));
-  const std::vector<std::int64_t> views = keys, contents = control.gather(static_cast<std::int64_t>(
-                                                    name_hash(data::pack_records(fingerprints))));
-  for (std::int64_t& each : keys)
-    each = contents[static_cast<std::size_t>(std::ranges::find(views, each) - views.begin())];
+  const auto files =
+      continues ? std::stoll(stored[1]) : std::llround(control.maximum(static_cast<double>(paths.size())));
+  const std::vector<std::int64_t> keys = compare_contents(view, paths, files, fingerprints, control);
   const bool are_copies = std::ranges::count(keys, keys[0]) == control.size();
   if (are_copies && stored.empty()) return;
 
@@ -166,11 +205,7 @@ void HostFiles::compare(const std::string& section, comm::Control& control, cons
   assign_readers(all);
   const bool same_setting = !control.any(named != data::pack_records(patterns));
   if (same_setting) control.sum(matches);
-  const auto own = static_cast<std::size_t>(
-      std::ranges::find_if(all.ranks,
-                           [&](const auto& ranks) { return std::ranges::count(ranks, control.rank()) > 0; }) -
-      all.ranks.begin());
-  YamlValue read{YamlForm::list, {}};
+  YamlValue read;
   control.run_on_all([&] {
     if (continues) notes_.push_back(change_since(data::unpack_records(stored[2]), all, key));
     if (const auto none = std::ranges::find(matches, 0); same_setting && none != matches.end())
@@ -182,30 +217,18 @@ void HostFiles::compare(const std::string& section, comm::Control& control, cons
       throw Error(
           Fault::data, "the ranks name different files in " + key + ", and their data differs",
           "copy the current files to every host; if each host has its own shard, set data.sharding=files");
-    for (const std::string& path : paths)
-      if (const auto file = all.files.find(path); file == all.files.end())
-        throw Error(Fault::data,
-                    "'" + path + "' is a copy of a shard that has another name on " + all.names[own],
-                    "give copies the same name");
-      else if (file->second.holders[0] == own)
-        read.items.push_back({path, true});
+    read = files_to_read(all, paths);
     if (read.items.empty() && section == "data")
-      throw Error(Fault::data, all.names[own] + " has no file of data.files that is not read by another host",
-                  "give it a shard or a copy of all files, or leave it out");
+      throw Error(Fault::data,
+                  paths.empty()
+                      ? "there is no file '" + join_texts(patterns, "' or '") + "' on " + all.names[all.own]
+                      : "other hosts read all the files of " + all.names[all.own],
+                  "give that host a shard of its own or a copy of all files, or leave it out");
   });
   records_[section] = data::pack_records({named, std::to_string(files), data::pack_records(record_of(all))});
   if (are_copies) return;
   config_ = config_.with({key + "=" + to_text(read)});
-  const std::vector<int>& ranks = all.ranks[own];
-  const auto gather = [&control, hosts = all.ranks,
-                       leads = ranks[0] == control.rank()](const std::string& text) {
-    Texts texts = control.gather(leads ? text : ""), first;
-    for (const std::vector<int>& host : hosts)
-      first.push_back(std::move(texts[static_cast<std::size_t>(host[0])]));
-    return first;
-  };
-  shards_[section] = {own, static_cast<int>(std::ranges::find(ranks, control.rank()) - ranks.begin()),
-                      static_cast<int>(ranks.size()), gather};
+  shards_[section] = hosts_of(all, control);
   notes_.push_back(fmt::format("the {} files of {} are shards on {} hosts, each of which reads its own",
                                all.files.size(), key, all.ranks.size()));
 }

@@ -16,11 +16,10 @@ TEST(ManualCompressor, sends_the_stated_bytes_and_its_mean_over_steps_is_the_sum
     const FlatArray nonfinite = make_array({}, Dtype::i64, 1);
     const auto accepted = std::make_shared<FlatArray>(make_array({}, Dtype::i32, 1));
     accepted->span.as<std::int32_t>()[0] = 1;
-    const auto compressor = kTernary.make(
-        Options(), {.group = make_group(0, {layout.slots().data()}),
-                    .rank = world.rank(),
-                    .ranks = kRanks,
-                    .accepted = accepted});
+    const auto compressor = kTernary.make(Options(), {.group = make_group(0, {layout.slots().data()}),
+                                                      .rank = world.rank(),
+                                                      .ranks = kRanks,
+                                                      .accepted = accepted});
     const auto collectives = rig_collectives(world, {});
     const auto stream = make_stream(Device{});
     const FlatArray gradients = make_array({}, Dtype::f32, layout.stored_count());
@@ -30,7 +29,8 @@ TEST(ManualCompressor, sends_the_stated_bytes_and_its_mean_over_steps_is_the_sum
     std::vector<double> means(kCount);
     for (int step = 0; step < kSteps; ++step) {
       for (std::size_t i = 0; i < values.size(); ++i) values[i] = value(i) * static_cast<float>(world.rank());
-      compressor->exchange(gradients.span, scratch.span, {.step = step}, nonfinite.span, *collectives, *stream);
+      compressor->exchange(gradients.span, scratch.span, {.step = step}, nonfinite.span, *collectives,
+                           *stream);
       stream->synchronize();
       for (std::size_t i = 0; i < values.size(); ++i) means[i] += static_cast<double>(values[i]) / kSteps;
     }

@@ -93,7 +93,8 @@ TEST(StudyReport, leads_with_its_result_on_one_screen) {
   // 8 MB in 50 ms.
   EXPECT_TRUE(std::regex_search(screen, std::regex("ring, none +2 +150 .* 8.00 +1280 +80.0\n"))) << screen;
   std::size_t at = 0;
-  for (const char* part : {"; efficiency", "bottleneck on", "Highest throughput", "<svg", "is simulated", "Caveat 49"}) {
+  for (const char* part :
+       {"; efficiency", "bottleneck on", "Highest throughput", "<svg", "is simulated", "Caveat 49"}) {
     EXPECT_LT(at, page.find(part)) << part;
     at = page.find(part);
   }
