@@ -109,7 +109,7 @@ TEST_F(ForecastCommand, starts_from_a_study_that_is_calibrated_once) {
   EXPECT_FALSE(holds(more, "calibrated the compute time"));
   for (const char* part :
        {"calibrated the network on 2 ranks", "2 ranks per node", "because the measurement used one node"})
-    EXPECT_PRED2(holds, more, part);
+    EXPECT_PRED2(holds, more + text_of(file("study/scaling.md")), part);
   const Json study = json_of(file("study/scaling.json"));
   const std::string forecast = "$L forecast " + file("study") + " --ranks 2,64 --json " + file("f.json");
   EXPECT_PRED2(holds, run(forecast), "within a node");

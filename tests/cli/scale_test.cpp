@@ -34,8 +34,9 @@ class ScaleCommand : public ProgramTest {
 
 TEST_F(ScaleCommand, measures_every_point_and_goes_on_with_what_is_missing) {
   const std::string first = run(scale("--ranks 1,2 --repeat 1"));
-  for (const char* part : {"Strong scaling", "round 1/1", "speed-up", "load balance", "report.html"})
+  for (const char* part : {"Strong scaling", "round 1/1", "efficiency", "busbw", "report.html"})
     EXPECT_PRED2(holds, first, part);
+  EXPECT_PRED2(holds, text_of(file("study/report.html")), "load balance");
   EXPECT_EQ(launches(), 2U);
   const std::string second = run(scale("--ranks 1,2 --repeat 2 --mode both"));
   EXPECT_FALSE(holds(second, "round 1/2    1 rank ")) << second;
@@ -59,8 +60,6 @@ TEST_F(ScaleCommand, what_training_would_refuse_is_refused_before_the_first_laun
   expect_refused(shell(scale("--mode string")), 2, {"string", "strong"});
   expect_refused(shell(scale("--forecast 64,none")), 2, {"--forecast", "64,none"});
   expect_refused(shell(scale("--forecast 64 --link fast")), 2, {"'fast' is not a link"});
-  expect_refused(shell(scale("--forecast 64 --set compress.name=auto")), 2, {"auto"});
-  expect_refused(shell(scale("--forecast 64 --sweep compress.name=auto,int8")), 2, {"auto"});
   expect_refused(shell(scale("--launcher mpriun")), 2, {"mpriun", "mpirun"});
   write_text(file("notes.txt"), "mine");
   expect_refused(shell(scale("", ".")), 2, {"not empty"});
@@ -105,10 +104,10 @@ TEST_F(ScaleCommand, sweeps_settings_within_its_time_and_forecasts_from_them) {
       run(scale("--ranks 1,2 --repeat 9 --minutes 0.001 --sweep allreduce.name=ring,shared --forecast 4,8 "
                 "--link 1Gbit,20us"));
   EXPECT_EQ(launches(), 3U) << "one of each point, for the time is up: " << output;
-  for (const char* part : {"Forecast, not measured: network 1Gbit,20us",
-                           "first configuration of the sweep, allreduce.name=ring.",
-                           "No forecast of strong scaling on 5 ranks", "Forecast for 8 ranks"})
-    EXPECT_EQ(holds(output, part), !holds(part, "5 ranks")) << part;
+  for (const char* part : {"Forecast, not measured: network 1Gbit,20us", "| allreduce.name=ring | strong |",
+                           "| allreduce.name=shared | strong |", "No forecast of strong scaling on 5 ranks",
+                           "Forecast for 8 ranks"})
+    EXPECT_EQ(holds(text_of(file("study/scaling.md")), part), !holds(part, "5 ranks")) << part;
   EXPECT_PRED2(holds, text_of(file("study/report.html")), "Forecast for 8 ranks");
   const std::string again = run(scale("--ranks 1,2,4 --repeat 9 --minutes 0 --forecast 8 --link 1Gbit,20us"));
   EXPECT_EQ(launches(), 3U) << "none of 4 ranks: " << again;

@@ -30,7 +30,7 @@ echo "$loader"
 
 last_words() { # rate of the link in Mbit/s
   "$slow_link" --hosts 2 --mbit "$1" -- "$lockstep" scale "$work/mlp.yaml" --ranks 1,2 --repeat 1 --steps 30 \
-    --output "$work/$1" | grep -E 'Likely bottleneck|No bottleneck on'
+    --output "$work/$1" | grep -A1 -E 'Likely bottleneck|No bottleneck on' | paste -sd ' '
 }
 slow=$(last_words 100)
 echo "100 Mbit/s: $slow"

@@ -56,7 +56,7 @@ class Hosts:
 
     def run(self, places, *arguments, status=0):
         """Starts one rank in each of the directories `places`."""
-        enter = "set -- $0 -- \"$@\"; shift ${OMPI_COMM_WORLD_RANK:-${PMI_RANK:-0}}; cd $1; "
+        enter = 'set -- $0 -- "$@"; shift ${OMPI_COMM_WORLD_RANK:-${PMI_RANK:-0}}; cd $1; '
         enter += 'while [ "$1" != -- ]; do shift; done; shift; exec "$@"'
         command = ["sh", "-c", enter, places, PROGRAM, *arguments]
         return launch(command, self.root, len(places.split()), status)

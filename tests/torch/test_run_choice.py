@@ -76,6 +76,7 @@ def stored(tmp_path):
 
 def test_target_is_the_mean_over_ranks_and_steps(scale, tmp_path):
     said = scale("-n 2 --set train.until.loss=0.01 -- train.py {run_dir}")
+    said = " ".join(said.split())
     assert "not reached after 40 steps" in said and "The loss is the training loss" in said
     output = tmp_path / "study/trainings/ranks=2,seed=0/output"
     first, second = (torch.load(output / f"losses.{rank}") for rank in range(2))
@@ -103,6 +104,7 @@ def test_last_value_that_is_not_finite_is_a_divergence(scale):
 
 def test_metric_that_the_script_does_not_log(scale):
     said = scale("-n 2 --set train.until.accuracy=0.5 -- train.py", status=2)
+    said = " ".join(said.split())
     assert "has logged no validation accuracy" in said and "log_validation" in said
 
 
@@ -129,7 +131,9 @@ def test_choice_for_a_script_with_equal_seeds(scale, tmp_path):
 
 def test_fixed_seed_is_noticed(scale, tmp_path):
     said = scale(f"--choose {SLOW} --sweep compress.name=int8 -- train.py fixed")
-    assert "\nUse --set compress.name=int8." in said and "sets its own seed" in said
+    assert "\nUse --set compress.name=int8." in said and "sets its own seed" in " ".join(
+        said.split()
+    )
     assert [len(point["target_runs"]) for point in stored(tmp_path)["points"]] == [1, 2]
 
 
@@ -145,7 +149,7 @@ def test_choice_for_a_model_file_undoes_its_own_settings(lockstep, warm_python, 
     options = f"--choose {SLOW} --repeat 1 --steps 30 --seeds 3 --sweep compress.name=int8".split()
     said = lockstep("scale", "net.py", *options, *(f"--set={each}" for each in settings))
     assert "Use --set sync.name=bulk --set sync.period=0 --set compress.name=int8." in said
-    assert "in the validation loss" in said
+    assert "in the validation loss" in " ".join(said.split())
 
 
 @pytest.mark.parametrize(

@@ -59,6 +59,7 @@ def test_unchanged_script(scale, lockstep, tmp_path):
         "",
         "",
     ]
+    said = " ".join(said.split())
     assert "input sizes agree" in said and "invalid" not in said and "alone" not in said
     assert "samples/s" not in lockstep("report", "study")
     lockstep("forecast", "study", "--ranks", "3,8", "--json", "forecast.json")
@@ -69,6 +70,7 @@ def test_unchanged_script(scale, lockstep, tmp_path):
     )
 
     said = scale("--ranks 1,3 --mode strong -- train.py --record launches")
+    said = " ".join(said.split())
     assert "The speed-ups are invalid" in said and "round 1/1" not in said
     assert "its command was" in scale("--ranks 1,3 -- train.py", status=2)
     with (tmp_path / "train.py").open("a") as file:
@@ -99,6 +101,7 @@ def test_rule_is_timed_over_whole_periods_and_the_bytes_are_counted(scale, locks
     assert float(bulk["link_ms"]) == pytest.approx(1e3 * 8 * exact / 20e6, rel=0.01)
     assert float(diloco["wire_bytes_per_step"]) == pytest.approx(exact / 12, rel=0.02)
     assert float(diloco["step_ms"]) > 1e3 * 8 * exact / 20e6 / 12
+    said = " ".join(said.split())
     assert "MB sent" in said and "rests on throughput only" in said
     lockstep("report", "study", "--output", "breakdown.svg")
     assert "waits of a rule" in (tmp_path / "breakdown.svg").read_text()
@@ -225,6 +228,7 @@ def test_placeholders_and_sweep(scale, tmp_path):
     )
     assert (tmp_path / "launches").read_text() == "1 10 1\n2 5 1\n2 5 1\n"
     assert "Forecast, not measured" in said and "calibrated the network" in said
+    said = " ".join(said.split())
     assert "ended after 20 of 30 steps" in said and "invalid" not in said
     last = rows(tmp_path)[-1]
     assert (last["mode"], last["settings"]) == ("strong", "compress.name=int8")

@@ -188,7 +188,10 @@ StudyReport study_report(const Study& study) {
   report.details = report.findings;
   std::erase_if(report.details,
                 [&](const auto& each) { return std::ranges::count(report.headline, each) > 0; });
-  report.caveats = caveats_of(study);
+  report.caveats = study.notes;
+  if (!study.outlook.points.empty())
+    report.caveats.push_back("Forecast, not measured: " + study.outlook.machine + ".");
+  std::ranges::move(caveats_of(study), std::back_inserter(report.caveats));
   report.summary = study.chooses ? choice_table(study) : summary_table(study, rows);
   report.figures = study_figures(study, rows, report.disclosures);
   if (study.chooses) {
@@ -197,6 +200,7 @@ StudyReport study_report(const Study& study) {
     report.method = {choice_method(study)};
     report.ends_with_conclusion = true;
     std::erase(report.method, "");
+    report.caveats.insert(report.caveats.begin(), report.method.begin(), report.method.end());
     add_forecast_tables(study.outlook, report);
     return report;
   }
