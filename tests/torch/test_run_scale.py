@@ -227,7 +227,7 @@ def test_placeholders_and_sweep(scale, tmp_path):
         "-- train.py --batch-size {batch} --out {run_dir} --steps 20 --record launches"
     )
     assert (tmp_path / "launches").read_text() == "1 10 1\n2 5 1\n2 5 1\n"
-    assert "Forecast, not measured" in said and "calibrated the network" in said
+    assert "Forecast for 4 ranks" in said and "calibrated the network" in said
     said = " ".join(said.split())
     assert "ended after 20 of 30 steps" in said and "invalid" not in said
     last = rows(tmp_path)[-1]
