@@ -45,6 +45,20 @@ TEST_F(ForecastCommand, tells_all_schedules_or_the_named_ones) {
   EXPECT_LE(two[0].at("step_ms"), two[1].at("step_ms"));
 }
 
+TEST_F(ForecastCommand, follows_the_algorithm_link_and_compressor_of_the_config) {
+  const auto step_ms = [&](const std::string& more) {
+    return rows("--ranks 16 " + more).at(0).at("step_ms");
+  };
+  for (const std::string name : {"ring", "tree"})
+    EXPECT_EQ(step_ms("--link 1Gbit --set allreduce.name=" + name),
+              step_ms("--link 1Gbit --schedule " + name));
+  EXPECT_EQ(step_ms("--link 1Gbit --set allreduce=nccl"),
+            step_ms("--link 1Gbit --schedule ring,double_tree"));
+  EXPECT_EQ(step_ms("--set debug.link=10Mbit,1ms"), step_ms("--link 10Mbit,1ms"));
+  EXPECT_EQ(step_ms("--link 10Mbit --set compress=auto"), step_ms("--link 10Mbit --set compress=int4"));
+  EXPECT_PRED2(holds, run(words("--ranks 2 --link 1Tbit --set compress=auto")), "auto is simulated as none");
+}
+
 TEST_F(ForecastCommand, tells_what_other_links_would_bring) {
   EXPECT_PRED2(holds, run(words("--ranks 8 --link 1Gbit --links")), "no latency");
   static_cast<void>(rows("--ranks 8 --link 1Gbit --links"));
@@ -95,7 +109,7 @@ TEST_F(ForecastCommand, starts_from_a_study_that_is_calibrated_once) {
   EXPECT_FALSE(holds(more, "calibrated the compute time"));
   for (const char* part :
        {"calibrated the network on 2 ranks", "2 ranks per node", "because the measurement used one node"})
-    EXPECT_PRED2(holds, more, part);
+    EXPECT_PRED2(holds, more + text_of(file("study/scaling.md")), part);
   const Json study = json_of(file("study/scaling.json"));
   const std::string forecast = "$L forecast " + file("study") + " --ranks 2,64 --json " + file("f.json");
   EXPECT_PRED2(holds, run(forecast), "within a node");
