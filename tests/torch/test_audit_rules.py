@@ -141,18 +141,18 @@ def test_a_moved_tensor_tries_again_ever_less_often():
     assert training.history.count("int2") < 4 * 21
 
 
-def test_the_same_threshold_holds_down_to_exact_and_back():
-    def mostly(factor):
-        return lambda each: each * torch.where(torch.arange(32) % 4 == 0, 1, factor)
-
-    training = Training().run(100, gradient=mostly(0.01))
-    assert [name for _, name in training.changes()] == ["int4", "int8", "none"]
+def test_a_tensor_moves_down_to_exact_and_back():
+    assert Training().run(300, {"int4": 55}).history[-1] == "int8"
+    training = Training(AUTO.without_rms()).run(100, gradient=few_small)
     assert training.said("keeps all bits for 'a'") == 1
-    training.run(500)
-    assert [name for _, name in training.changes()][3:] == ["int8", "int4", "int2"]
-    returned = training.changes()[3][0]
-    assert returned > 400 and not any(training.choice.typical[returned : returned + 8]), "it fills"
-    assert Training().run(300, gradient=mostly(0.05)).history[-1] == "int8"
+    training.run(300)
+    assert [name for _, name in training.changes()] == ["int8", "none", "int8", "int4"]
+    assert training.changes()[2][0] > 200
+
+
+def test_two_bits_need_a_smaller_share_than_others():
+    assert Training().run(40).run(200, {"int2": 2.5}).history[-1] == "int4"
+    assert Training().run(240, {"int4": 25}).history[-1] == "int4"
 
 
 def test_a_limit_follows_the_error_while_the_link_needs_no_coarser_level():
@@ -183,6 +183,7 @@ def test_a_resumed_exact_tensor_is_explained_and_tries_again():
     training.audit.restart(training.levels.plan, training.tensors)
     assert training.run(190).changes() == [] and training.said("before the stop") == 1
     assert training.run(20).history[-1] == "int8"
+    assert not any(training.choice.typical[200:208]), "its running RMS is filled first"
 
 
 def test_optimizers_bound_the_level():
@@ -221,7 +222,7 @@ def test_rules_and_deltas_are_not_moved():
     assert set(ruled.history) == {"int4"} and ruled.said(
         "warning: auto loses small gradients of 'a'"
     )
-    deltas = Training(AUTO.without_rms(), period=4).run(60, 50)
+    deltas = Training(AUTO.without_rms(), period=4).run(60, gradient=few_small)
     assert deltas.changes() == [(1, "int4")] and not deltas.log
     assert not deltas.findings.error_shares
 
