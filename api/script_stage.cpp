@@ -1,7 +1,8 @@
-// The copies of `lockstep run --stage` (python/lockstep/_run/startup/data_stage.py), made by the code that
-// stages HDF5 files. A returned text is valid until the next call.
+// The copies of `lockstep run`, for python/lockstep/_run/startup/data_stage.py and _run/disks.py. A returned
+// text is valid until the next call.
 #include <chrono>
 #include <memory>
+#include <sstream>
 #include <string>
 #include <utility>
 #include <vector>
@@ -66,3 +67,21 @@ extern "C" int lockstep_private_fill_copies(const lockstep_context* context, con
 }
 
 extern "C" void lockstep_private_remove_copies() { lockstep::api::staged_data().copies.reset(); }
+
+/// Collective. Calls copy_files(). `routes` has a line "FROM TO..." for each file of the listing.
+extern "C" int lockstep_private_copy_files(const lockstep_context* context, const char* listing,
+                                           std::int64_t size, const char* routes, double deadline_s,
+                                           void (*on_progress)(std::int64_t), const char** failure) {
+  using namespace lockstep;
+  return api::guarded([&] {
+    std::istringstream lines(routes);
+    std::vector<trainer::FileCopy> copies;
+    for (trainer::SourceFile& file : trainer::read_sources({listing, static_cast<std::size_t>(size)})) {
+      trainer::FileCopy& copy = copies.emplace_back(trainer::FileCopy{0, {}, std::move(file)});
+      for (lines >> copy.from; lines.get() == ' ';) lines >> copy.to.emplace_back();
+    }
+    comm::Control control(context->world->transport(deadline_s));
+    api::staged_data().failure = trainer::copy_files(copies, control.collectives(), on_progress);
+    *failure = api::staged_data().failure.c_str();
+  });
+}

@@ -88,6 +88,8 @@ class Control {
   explicit Control(std::unique_ptr<Transport> transport);
   [[nodiscard]] int rank() const noexcept { return collectives_->rank(); }
   [[nodiscard]] int size() const noexcept { return collectives_->size(); }
+  /// For another stream, between the calls of this class.
+  [[nodiscard]] Collectives& collectives() noexcept { return *collectives_; }
   void barrier();
   /// Sums in rank order, in double.
   void sum(std::span<double> values);

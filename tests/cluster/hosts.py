@@ -152,6 +152,18 @@ def losses(lab):
     del lab.environment["LOCKSTEP_HEARTBEAT_TIMEOUT"]
 
 
+def stop_in_a_pause(lab):
+    """By default, a silent host is only reported, and a signal still ends the job."""
+    job = lab.start("platform", *ENDLESS, per_host=1)
+    job.await_text("step 5 is done")
+    set_link("down")
+    job.await_text("has not responded for 15 s; waiting", 2)
+    for node in 0, 1:
+        job.process(node).send_signal(signal.SIGTERM)
+    job.finish(75)
+    set_link("up")
+
+
 def restarts(lab):
     """Lockstep's --max-restarts and torchrun's resume from the latest save."""
     for way in WAYS:
@@ -168,6 +180,30 @@ def restarts(lab):
         print(
             f"  {way}: resumed at step {starts(job)[1]}, done {time.monotonic() - began:.0f} s after the kill"
         )
+
+
+def spot(lab):
+    """A host joins, and the one that saves leaves. No step is lost, and no restart is needed."""
+    forget_checkpoints(lab)
+    arguments = *RESUMING, *ENDLESS
+    job = lab.start("elastic", *arguments, per_host=1, nodes=[1])
+    job.await_text("step 5 is done")
+    for _ in range(2):  # n1 sorts first, so it gets rank 0
+        launches = len(starts(job))
+        other = lab.start("elastic", *arguments, per_host=1, nodes=[0], port=job.port)
+        other.await_text(" is done")
+        assert starts(other) == [last_step(job)], job.log() + other.log()
+        other.process(0).send_signal(signal.SIGTERM)
+        other.finish(75)
+        job.await_text("rank 0 begins", launches + 1)
+        assert starts(job)[-1] == last_step(other), job.log() + other.log()
+        job.await_text(f"step {starts(job)[-1] + 1} is done")
+    job.process(1).send_signal(signal.SIGUSR1)
+    job.finish(75)
+
+
+def last_step(job):
+    return int(re.findall(r"step (\d+) is done", job.log())[-1])
 
 
 def absent_hosts(lab):
@@ -225,7 +261,7 @@ def complete_saves(lab):
 
 
 CASES = [parity, frameworks, link_bytes, auto_and_watch, stop_and_resume, errors, losses, restarts]
-CASES += [absent_hosts]
+CASES += [stop_in_a_pause, spot, absent_hosts]
 
 if __name__ == "__main__":
     lab = Lab(sys.argv[1], *(ROOT / each for each in FILES))

@@ -88,11 +88,13 @@ class Lab:
         variables = ["PET_NNODES=2", f"PET_NODE_RANK={node}", f"PET_NPROC_PER_NODE={per_host}"]
         variables += ["PET_MASTER_ADDR=n1", f"PET_MASTER_PORT={port}", "RANK=0", "WORLD_SIZE=2"]
         c10d = ["--nnodes=2", "--rdzv-backend=c10d", f"--rdzv-endpoint=n1:{port}"]
+        elastic = ["--nnodes=1:2", "--rdzv-backend=c10d", "--rdzv-conf=last_call_timeout=15"]
         return [
             {
                 "plain": [*torchrun, *meeting],
                 "agent": [*run, *meeting, "-n", str(per_host)],
                 "c10d": [*run, *c10d, f"--nproc-per-node={per_host}"],
+                "elastic": [*run, *elastic, f"--rdzv-endpoint=n2:{port}", "-n", str(per_host)],
                 "variables": ["env", *variables, *run],
                 "torchrun": [*torchrun, *meeting, *launcher, "-m", "lockstep", "run"],
             }[way]

@@ -154,17 +154,21 @@ def scripts_get_their_file_and_keep_other_ones():
     other = project.disks["n3"] / "ckpt/last.pt"
     other.parent.mkdir()
     other.write_text("another experiment")
-    (project.disks["n3"] / "helper.py").write_text("RATE = 0.1  # edited\n")
+    helper = project.disks["n3"] / "helper.py"
+    helper.write_text("RATE = 0.1  # edited\n")
+    refusal = project.launch("n1,n2,n3", "run train.py file", 2)
+    assert "script differs between n1 and n3, in its module helper" in refusal, refusal
+    project.type(
+        "mpirun -H n1,n3 -x PATH -x LOCKSTEP_ALLOW_DIFFERENT_CODE=1 lockstep run -m helper"
+    )
+    helper.write_text("RATE = 0.1\n")
     output = continues(project, "n1,n2,n3", "file", output)
-    assert "script differs between n1 and n3, in its module helper;" in output, output
-    assert "last.pt differs or cannot be written on n3;" in output, output
+    assert "n3 keeps its own files" in output, output
     assert other.read_text() == "another experiment"
-    (project.disks["n2"] / "train.py").write_text(SCRIPT + "# edited\n")
     output = continues(project, "n1,n2", "file", output)  # n2 has an outdated copy
-    assert "script differs between n1 and n2, in train.py;" in output, output
-    assert "last.pt differs" not in output and "ahead" not in output, output
-    output = continues(project, "n2,n1", "file", "")
-    assert "n1 has the checkpoint ckpt/last.pt, which is ahead" in output, output
+    assert "keeps its own" not in output, output
+    output = continues(project, "n2,n1", "file", output)
+    assert "the latest checkpoint is ckpt/last.pt on n1" in output, output
 
 
 def scripts_that_find_their_checkpoint_get_it_too():
@@ -173,11 +177,7 @@ def scripts_that_find_their_checkpoint_get_it_too():
     output = continues(project, "n1,n2", "finds", output)
     continues(project, "n1,n2,n3", "finds", output)  # n2 has an outdated copy
     (project.path / "ckpt/last.pt").unlink()
-    (project.disks["n3"] / "ckpt/last.pt").write_text("another experiment")
-    output = project.launch("n1,n2", "run --checkpoints ckpt train.py finds")
-    assert "n2 has the checkpoint ckpt/last.pt, which is ahead" in output, output
-    project.launch("n1,n3", "run --checkpoints ckpt train.py file")
-    assert (project.disks["n3"] / "ckpt/last.pt").read_text() == "another experiment"
+    continues(project, "n1,n2", "finds", output)  # from the copy on n2
 
 
 def scripts_get_the_shards_of_all_hosts():

@@ -3,6 +3,7 @@ cases that need separate hosts."""
 
 import os
 import pickle
+import shutil
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -143,6 +144,105 @@ def test_the_first_host_learns_of_drifting_replicas(scripts):
     places = [{**common, "RANK": each, "GROUP_RANK": each} for each in "01"]
     for log in together(scripts, [(["--run-dir=run", "train.py"], each) for each in places]):
         assert log.count("warning: the replicas are drifting apart") == 1
+
+
+def on_disks(scripts, disks, *arguments, status=0):
+    """Starts one rank in each directory, which stands for the disk of its host."""
+    common = dict(WORLD_SIZE=str(len(disks)), MASTER_ADDR="127.0.0.1", MASTER_PORT=str(free_port()))
+    words = [PROGRAM, "run", "--python", scripts.python, *arguments]
+
+    def run(rank):
+        (disk := scripts.path / disks[rank]).mkdir(exist_ok=True)
+        variables = {**common, "RANK": str(rank), "GROUP_RANK": disks[rank]}
+        return launch(words, disk, status=status, env=variables)
+
+    with ThreadPoolExecutor(len(disks)) as pool:
+        return "".join(pool.map(run, range(len(disks))))
+
+
+RESUMING = "--checkpoints=ckpt", "--on-restart={checkpoint}"
+SAVES_A_DIRECTORY = """
+    done = torch.load(f"{sys.argv[1]}/state.pt")["step"] if sys.argv[1:] else 0
+    print(f"begins at step {done}.")
+    step()
+    if rank == 0:
+        os.makedirs(folder := f"ckpt/step-{done + 1}", mode=0o750)
+        state = dict(model=net.state_dict(), optimizer=optimizer.state_dict(), step=done + 1)
+        torch.save(state, f"{folder}/state.pt")
+        os.close(os.open(f"{folder}/empty.yaml", os.O_CREAT, 0o600))
+"""
+
+
+@pytest.mark.basic
+def test_copies_keep_times_and_modes_and_only_outdated_copies_go(scripts):
+    scripts.write(DDP_SCRIPT, SAVES_A_DIRECTORY)
+    a, b, c = (scripts.path / disk / "ckpt" for disk in "abc")
+    on_disks(scripts, "ab", *RESUMING, "../train.py")
+    log = on_disks(scripts, "cbba", *RESUMING, "../train.py")
+    assert log.count("begins at step 1.") == 4 and "the latest checkpoint is ckpt/step-1" in log
+    for copy in b, c:
+        for name in "step-1", "step-1/state.pt", "step-1/empty.yaml":
+            ours, theirs = (copy / name).stat(), (a / name).stat()
+            assert (ours.st_mode, ours.st_mtime_ns) == (theirs.st_mode, theirs.st_mtime_ns)
+    (b / "step-1/notes.txt").write_text("the user's")
+    assert on_disks(scripts, "abc", *RESUMING, "../train.py").count("begins at step 2.") == 3
+    assert sorted(os.listdir(a)) == ["step-1", "step-2", "step-3"] and os.listdir(c) == ["step-2"]
+    assert os.listdir(b / "step-1") == ["notes.txt"]
+
+
+def test_different_runs_stop_the_job_until_start_from_decides(scripts):
+    scripts.write(DDP_SCRIPT, SAVES_A_DIRECTORY)
+    for disk in "abb":
+        on_disks(scripts, disk, *RESUMING, "../train.py")
+    log = on_disks(scripts, "ab", *RESUMING, "../train.py", status=6)
+    assert "different runs: ckpt/step-2 on" in log and "ckpt/step-1 on" in log
+    assert "--start-from" in log and "begins" not in log
+    command = "--run-dir=run", "--start-from=ckpt/step-2", *RESUMING, "../train.py"
+    assert on_disks(scripts, "ab", *command).count("begins at step 2.") == 2
+    # Another first host does not apply the option again.
+    assert on_disks(scripts, "cba", *command).count("begins at step 3.") == 3
+
+
+def test_copies_of_release_0_8_resume_and_are_replaced(scripts):
+    scripts.write(DDP_SCRIPT, SAVES_A_DIRECTORY)
+    on_disks(scripts, "a", *RESUMING, "../train.py")
+    old = shutil.copytree(scripts.path / "a/ckpt/step-1", scripts.path / "b/ckpt/step-1")
+    for file in old.iterdir():
+        os.utime(file, ns=(10**18, 10**18))
+    assert on_disks(scripts, "cb", *RESUMING, "../train.py").count("begins at step 1.") == 2
+    assert on_disks(scripts, "cb", *RESUMING, "../train.py").count("begins at step 2.") == 2
+    assert os.listdir(old.parent) == ["step-2"]
+
+
+@pytest.mark.parametrize("disks", ["aaab", "abb", "abc"])
+def test_groups_are_hosts_and_count_by_their_ranks(scripts, disks):
+    """With period 1 and plain SGD, the rule is DDP, unless it weights the groups wrongly."""
+    scripts.write(DDP_SCRIPT, TRAIN_AND_SAVE)
+    on_disks(scripts, disks, "../train.py", "../plain")
+    rule = "--set=sync.name=hybrid", "--set=sync.period=1", "--set=sync.hybrid.rate=0.9999999"
+    log = on_disks(scripts, disks, *rule, "../train.py", "../rule")
+    assert {"aaab": "of 3 + 1 ranks", "abb": "of 1 + 2 ranks", "abc": "each rank"}[disks] in log
+    ours, theirs = (scripts.saved(name, len(disks)) for name in ("rule", "plain"))
+    torch.testing.assert_close(ours, theirs, rtol=0, atol=1e-6)
+
+
+@pytest.mark.parametrize("route", ["ddp", "own"])
+def test_unequal_hosts_end_with_equal_weights_under_auto(scripts, route):
+    own = "import lockstep; lockstep.init(); model = net\n"
+    own += "optimizer = lockstep.DistributedOptimizer(optimizer, net.named_parameters())"
+    start = DDP_SCRIPT if route == "ddp" else DDP_SCRIPT.replace("DDP(net)", "net") + own
+    scripts.write(start, TRAIN_AND_SAVE.replace("range(6)", "range(40)"))
+    for compressor in "int4", "auto":
+        settings = "--set=preset=across_sites", f"--set=compress.name={compressor}"
+        on_disks(scripts, "aab", *settings, "../train.py", "../out")
+        first, *others = scripts.saved("out", 3)
+        torch.testing.assert_close(others, [first] * 2, rtol=0, atol=0)
+
+
+def test_different_checkpoint_options_are_rejected(scripts):
+    scripts.write("")
+    log = on_platform(scripts, "train.py", ranks=2, last=["--checkpoints=ckpt"], status=2)
+    assert log.count("the use of --checkpoints is False for rank 0") == 2
 
 
 def test_a_missing_rank_is_named(scripts):

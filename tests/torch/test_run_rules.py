@@ -239,7 +239,9 @@ def test_what_cannot_work_is_rejected_before_the_first_update(scripts, change, m
 
 def test_groups_that_do_not_divide_the_ranks_are_a_plain_error(scripts):
     scripts.write("print('started')")
-    log = scripts.run("--set", "preset=across_sites", ranks=3, status=2)
+    log = scripts.run(
+        *overrides(["preset=across_sites", "sync.hybrid.groups=2"]), ranks=3, status=2
+    )
     assert log.count("cannot be split into 2 equal groups") == 1 and "Traceback" not in log
     assert scripts.read("outcome.json")["exit_code"] == 2 and "started" not in log
 

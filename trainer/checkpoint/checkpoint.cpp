@@ -174,8 +174,7 @@ void copy_to_remote_disks(Checkpoint& checkpoint, const Disks& disks, comm::Cont
   });
   std::set<std::string> names{kSharedFile};
   for (const int writer : checkpoint.writers) names.insert(rank_file(writer));
-  for (const std::string& name : names)
-    require_copied(control, run, spread_file(disks, place / name, copy / name, control));
+  require_copied(control, run, spread_files(disks, names, place, copy, control));
 }
 
 /// Collective. Verifies and reads the checkpoint in `place`. Returns what is wrong with it, if anything.

@@ -1,11 +1,9 @@
 #include "trainer/files/disks.h"
 
-#include <cerrno>
-#include <cstring>
 #include <fstream>
 #include <random>
 
-#include "core/system/input_file.h"
+#include "trainer/files/file_broadcast.h"
 
 namespace lockstep::trainer {
 
@@ -13,30 +11,10 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// Passes over a link of 10 Mbit/s within seconds, so that no rank waits until its deadline.
-constexpr std::streamsize kCopiedBlockBytes = 4 << 20;
-
-/// Collective. Passes a file in blocks through `deliver`. `source` is empty on the ranks that do not read,
-/// and `destination` on those that do not write.
-std::string pass_file(const fs::path& source, const fs::path& destination,
-                      const std::function<std::string(const std::string&)>& deliver, comm::Control& control) {
-  std::string failure;
-  const auto check = [&](bool has_failed, const char* action, const fs::path& file) {
-    if (has_failed && !file.empty() && failure.empty())
-      failure = action + file.string() + "': " + std::strerror(errno);
-  };
-  std::ifstream in = open_if_regular(source);
-  check(!in, "cannot read '", source);
-  std::ofstream out(destination, std::ios::binary);
-  check(!out, "cannot create '", destination);
-  do {
-    std::string block(in ? kCopiedBlockBytes : 0, '\0');
-    block.resize(static_cast<std::size_t>(in.read(block.data(), std::ssize(block)).gcount()));
-    check(in.bad(), "cannot read '", source);
-    block = deliver(block);
-    check(!out.write(block.data(), std::ssize(block)).flush(), "cannot write '", destination);
-  } while (control.any(in.good()));
-  return failure;
+/// Returns -1 if the path is no regular file.
+std::int64_t bytes_of_file(const fs::path& path) {
+  std::error_code ignored;
+  return static_cast<std::int64_t>(fs::file_size(path, ignored));
 }
 
 }  // namespace
@@ -66,23 +44,32 @@ Disks find_disks(const fs::path& directory, comm::Control& control) {
 std::string collect_files(const Disks& disks, const fs::path& own,
                           const std::function<fs::path(int)>& destination, comm::Control& control) {
   if (!disks.are_separate) return "";
+  const std::vector<std::int64_t> sizes = control.gather(disks.is_remote ? bytes_of_file(own) : -1);
+  std::vector<FileCopy> copies;
+  for (int sender = 1; sender < control.size(); ++sender)
+    if (const std::int64_t bytes = sizes[static_cast<std::size_t>(sender)]; bytes >= 0)
+      copies.push_back({sender, {0}, {control.rank() == 0 ? destination(sender) : own, bytes}});
+  std::string failure = copy_files(copies, control.collectives());
   std::error_code ignored;
-  std::string failure;
-  for (const int sender : control.ranks_where(disks.is_remote && fs::is_regular_file(own, ignored))) {
-    const std::string problem = pass_file(
-        control.rank() == sender ? own : "", control.rank() == 0 ? destination(sender) : "",
-        [&](const std::string& block) { return control.send(block, sender, 0); }, control);
-    if (failure.empty()) failure = problem;
-  }
   if (disks.is_remote) fs::remove(own, ignored);
   return failure;
 }
 
-std::string spread_file(const Disks& disks, const fs::path& source, const fs::path& destination,
-                        comm::Control& control) {
-  return pass_file(
-      control.rank() == 0 ? source : "", disks.leads_remote ? destination : "",
-      [&](const std::string& block) { return control.broadcast(block); }, control);
+std::string spread_files(const Disks& disks, const std::set<std::string>& names, const fs::path& source,
+                         const fs::path& destination, comm::Control& control) {
+  const bool reads = control.rank() == 0;
+  std::vector<double> sizes;
+  // The size 1 makes the copy of a missing file fail.
+  for (const std::string& name : names)
+    sizes.push_back(reads ? static_cast<double>(std::abs(bytes_of_file(source / name))) : 0);
+  control.sum(sizes);
+  const std::vector<int> leaders = control.ranks_where(disks.leads_remote);
+  std::vector<FileCopy> copies;
+  for (const std::string& name : names) {
+    const auto bytes = static_cast<std::int64_t>(sizes[copies.size()]);
+    copies.push_back({0, leaders, {(reads ? source : destination) / name, bytes}});
+  }
+  return copy_files(copies, control.collectives());
 }
 
 }  // namespace lockstep::trainer

@@ -4,6 +4,7 @@
 
 #include <filesystem>
 #include <functional>
+#include <set>
 #include <string>
 
 #include "comm/collectives.h"
@@ -26,8 +27,10 @@ struct Disks {
                                         const std::function<std::filesystem::path(int)>& destination,
                                         comm::Control& control);
 
-/// Collective. Copies rank 0's `source` to `destination` on each remote disk. Returns the same.
-[[nodiscard]] std::string spread_file(const Disks& disks, const std::filesystem::path& source,
-                                      const std::filesystem::path& destination, comm::Control& control);
+/// Collective. Copies these files of rank 0's directory `source` to `destination` on each remote disk.
+/// Returns the same.
+[[nodiscard]] std::string spread_files(const Disks& disks, const std::set<std::string>& names,
+                                       const std::filesystem::path& source,
+                                       const std::filesystem::path& destination, comm::Control& control);
 
 }  // namespace lockstep::trainer

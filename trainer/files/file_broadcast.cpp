@@ -7,11 +7,14 @@
 #include <algorithm>
 #include <cerrno>
 #include <cstring>
+#include <deque>
+#include <fstream>
 #include <future>
+#include <map>
+#include <set>
 #include <span>
 #include <utility>
 
-#include "comm/collectives.h"
 #include "core/device/memory.h"
 #include "core/hash.h"
 
@@ -25,6 +28,9 @@ constexpr std::int64_t kPartBytes = 8 << 20;
 /// Opening a small file costs a round trip to the server, so a node reads several at once.
 constexpr std::size_t kPartPieces = 512, kPieceReaders = 16;
 
+/// A barrier costs round trips. These rounds take a minute at 10 Mbit/s, so no rank waits until its deadline.
+constexpr int kRoundsPerBarrier = 8;
+
 /// Consecutive bytes of one file.
 struct FilePiece {
   std::size_t file = 0;
@@ -37,21 +43,22 @@ struct FilePiece {
 struct FilePart {
   std::vector<FilePiece> pieces;
   std::int64_t bytes = 0;
+  std::size_t reader = 0;  ///< a position in the ring
 };
 
-std::vector<FilePart> file_parts_of(const std::vector<SourceFile>& sources) {
-  std::vector<FilePart> parts;
-  for (std::size_t file = 0; file < sources.size(); ++file)
-    for (std::int64_t at = 0; at < sources[file].bytes; at += kPartBytes) {
-      const std::int64_t bytes = std::min(kPartBytes, sources[file].bytes - at);
-      if (parts.empty() || parts.back().bytes + bytes > kPartBytes ||
-          parts.back().pieces.size() == kPartPieces)
-        parts.emplace_back();
-      parts.back().pieces.push_back({file, at, bytes, parts.back().bytes});
-      parts.back().bytes += bytes;
-    }
-  return parts;
+/// Appends a file to `parts`. It shares a part with the previous file if that has room.
+void add_pieces(std::size_t file, std::int64_t file_bytes, std::vector<FilePart>& parts) {
+  for (std::int64_t at = 0; at < file_bytes; at += kPartBytes) {
+    const std::int64_t bytes = std::min(kPartBytes, file_bytes - at);
+    if (parts.empty() || parts.back().bytes + bytes > kPartBytes || parts.back().pieces.size() == kPartPieces)
+      parts.emplace_back();
+    parts.back().pieces.push_back({file, at, bytes, parts.back().bytes});
+    parts.back().bytes += bytes;
+  }
 }
+
+/// Writes the bytes of a piece to its copy, and reads them back into the last argument.
+using StorePiece = std::function<void(const FilePiece&, std::span<const std::byte>, std::span<std::byte>)>;
 
 Error uncopied(const std::string& path, const std::string& why) {
   return {Fault::data, "cannot copy '" + path + "': " + why, "check the file, or do not stage the data"};
@@ -97,18 +104,16 @@ class Parcel {
     return {memory_.data(), length, Dtype::u8, Device{}};
   }
   /// Writes the part into its files, and checks that they now hold what was read from the sources.
-  void unpack(const FilePart& part, const ScratchFiles& copies, Parcel& scratch) const {
+  void unpack(const std::vector<SourceFile>& files, const FilePart& part, const StorePiece& store,
+              Parcel& scratch) const {
     scratch.zero_tail(part);
-    for (const FilePiece& piece : part.pieces) {
-      copies.write(piece.file, piece.offset, bytes_of(piece));
-      copies.read(piece.file, piece.offset, scratch.bytes_of(piece));
-    }
+    for (const FilePiece& piece : part.pieces) store(piece, bytes_of(piece), scratch.bytes_of(piece));
     std::uint64_t sent = 0;
     std::memcpy(&sent, bytes() + padded(part), sizeof sent);
     if (scratch.hash_of(part) == sent) return;
     const FilePiece& first = part.pieces.front();
     throw Error(Fault::data,
-                "the copy of '" + copies.name(first.file) + "'" +
+                "the copy of '" + files[first.file].path + "'" +
                     (part.pieces.size() > 1 ? " or of a later file" : "") + " differs from the original",
                 "check this node's disk, memory and network, or do not stage the data");
   }
@@ -127,82 +132,113 @@ class Parcel {
   Memory memory_ = allocate(Device{}, kPartBytes + 16);
 };
 
-/// Passes parts around a ring of one rank a node: in each round every node reads one part and gets all.
+/// The parts that each rank of a ring reads, by rank.
+using RingParts = std::map<int, std::vector<FilePart>>;
+
+/// Passes parts around a ring. In each round, a rank stores and forwards the part that it has just received.
+/// If it has received none, it takes the next of its own, so a single reader also keeps all links busy.
 class Relay {
  public:
-  Relay(std::unique_ptr<comm::Transport> transport, OnBadCopy on_bad_copy)
-      : on_bad_copy_(on_bad_copy), stream_(make_stream(Device{}, {.name = "stage-in"})) {
-    const comm::Topology topology = transport->topology();
-    for (int node = 0; node < topology.nodes(); ++node) ring_.push_back(topology.ranks_of(node).front());
-    place_ = static_cast<std::size_t>(std::ranges::find(ring_, transport->rank()) - ring_.begin());
-    collectives_ = comm::make_collectives(std::move(transport),
-                                          comm::schedules().create("recursive_doubling", Options()));
-  }
+  struct Job {
+    const std::vector<SourceFile>& files;
+    StorePiece store;  ///< empty: this rank only forwards
+    bool stores_own = false;
+    std::function<void(const Error&, bool is_read)> on_error;  ///< may throw
+    std::function<void(std::int64_t)> before_round;            ///< gets the bytes that all ranks have read
+  };
+  Relay(comm::Collectives& collectives, Job job) : collectives_(collectives), job_(std::move(job)) {}
 
-  /// Copies the files around the ring of nodes. Ranks that are not in the ring only synchronise with it.
-  FileBroadcast run(const std::vector<SourceFile>& sources, const ScratchFiles* copies,
-                    const std::function<void()>& before_round) {
-    const std::vector<FilePart> parts = file_parts_of(sources);
-    const auto load = [&](std::size_t first) {
-      if (!is_in_ring() || first + place_ >= parts.size()) return;
-      ahead_.pack(sources, parts[first + place_]);
-      result_.bytes_read += parts[first + place_].bytes;
-    };
-    std::future<void> loading = std::async(std::launch::async, load, 0);
-    for (std::size_t first = 0; first < parts.size(); first += ring_.size()) {
-      const std::span<const FilePart> round =
-          std::span(parts).subspan(first, std::min(ring_.size(), parts.size() - first));
-      loading.get();
-      if (before_round) before_round();
-      std::swap(current_, ahead_);
-      loading = std::async(std::launch::async, load, first + ring_.size());  // while this round travels
-      for (std::size_t step = 0; step < ring_.size(); ++step) pass(round, step, copies);
-      collectives_->barrier(*stream_);  // so that nobody waits longer than a round takes
+  /// Collective. Ranks that are not in the ring only synchronise with it.
+  void run(RingParts& ring) {
+    std::vector<std::deque<const FilePart*>> unread;
+    ranks_.clear();
+    for (auto& [rank, parts] : ring) {
+      unread.emplace_back();
+      for (FilePart& part : parts) {
+        part.reader = ranks_.size();
+        unread.back().push_back(&part);
+      }
+      ranks_.push_back(rank);
+    }
+    place_ = static_cast<std::size_t>(std::ranges::find(ranks_, collectives_.rank()) - ranks_.begin());
+    held_.assign(ranks_.size(), nullptr);
+    if (place_ < ranks_.size()) read_ahead(unread[place_]);
+    while (take_parts(unread)) {
+      if (job_.before_round) job_.before_round(bytes_read_);
+      pass();
+      if (++rounds_ % kRoundsPerBarrier == 0) collectives_.barrier(*stream_);
       stream_->synchronize();
     }
-    loading.get();
-    return result_;
   }
 
  private:
-  [[nodiscard]] bool is_in_ring() const { return place_ < ring_.size(); }
-
-  void keep(const FilePart& part, const ScratchFiles& copies) {
+  void attempt(bool is_read, const std::function<void()>& work) const {
     try {
-      if (result_.failure.empty()) current_.unpack(part, copies, read_back_);
+      work();
     } catch (const Error& error) {
-      if (on_bad_copy_ == OnBadCopy::fail) throw;
-      result_.failure = error.what();
+      job_.on_error(error, is_read);
     }
   }
 
-  /// Keeps the part that came in the step before, while it travels on.
-  void pass(std::span<const FilePart> round, std::size_t step, const ScratchFiles* copies) {
-    const auto part_at = [&](std::size_t behind) {
-      const std::size_t from = (place_ + 2 * ring_.size() - behind) % ring_.size();
-      return from < round.size() ? &round[from] : nullptr;
-    };
+  void read_ahead(const std::deque<const FilePart*>& own) {
+    if (own.empty()) return;
+    reading_ = std::async(std::launch::async, [this, part = own.front()] { ahead_.pack(job_.files, *part); });
+  }
+
+  /// Gives each idle rank its next part. Returns whether any rank holds one.
+  bool take_parts(std::vector<std::deque<const FilePart*>>& unread) {
+    for (std::size_t place = 0; place < held_.size(); ++place) {
+      if (held_[place] != nullptr || unread[place].empty()) continue;
+      held_[place] = unread[place].front();
+      unread[place].pop_front();
+      bytes_read_ += held_[place]->bytes;
+      if (place != place_) continue;
+      attempt(true, [&] { reading_.get(); });
+      std::swap(current_, ahead_);
+      read_ahead(unread[place]);
+    }
+    return std::ranges::any_of(held_, [](const FilePart* part) { return part != nullptr; });
+  }
+
+  /// Stores this rank's part while all parts move to the next rank, unless that has read them.
+  void pass() {
+    const std::size_t size = held_.size();
+    const FilePart* const own = place_ < size ? held_[place_] : nullptr;
+    std::rotate(held_.rbegin(), held_.rbegin() + 1, held_.rend());
+    for (std::size_t place = 0; place < size; ++place)
+      if (held_[place] != nullptr && held_[place]->reader == place) held_[place] = nullptr;
     std::vector<comm::Send> sends;
     std::vector<comm::Recv> receives;
-    if (is_in_ring() && step + 1 < ring_.size()) {
-      sends.push_back({ring_[(place_ + 1) % ring_.size()], current_.message(part_at(step))});
-      receives.push_back(
-          {ring_[(place_ + ring_.size() - 1) % ring_.size()], next_.message(part_at(step + 1))});
+    if (place_ < size) {
+      sends.push_back({ranks_[(place_ + 1) % size], current_.message(held_[(place_ + 1) % size])});
+      receives.push_back({ranks_[(place_ + size - 1) % size], next_.message(held_[place_])});
     }
-    collectives_->exchange(sends, receives, *stream_);
-    if (const FilePart* part = part_at(step); copies != nullptr && part != nullptr) keep(*part, *copies);
+    collectives_.exchange(sends, receives, *stream_);
+    if (job_.store && own != nullptr && (job_.stores_own || own->reader != place_))
+      attempt(false, [&] { current_.unpack(job_.files, *own, job_.store, read_back_); });
     stream_->synchronize();
     std::swap(current_, next_);
   }
 
-  OnBadCopy on_bad_copy_;
-  FileBroadcast result_;
-  std::vector<int> ring_;
-  std::size_t place_ = 0;
-  std::unique_ptr<comm::Collectives> collectives_;
-  std::unique_ptr<Stream> stream_;
+  comm::Collectives& collectives_;
+  Job job_;
+  std::vector<int> ranks_;
+  std::size_t place_ = 0;              ///< of this rank in the ring, or else the size of the ring
+  std::vector<const FilePart*> held_;  ///< by position in the ring
+  std::int64_t bytes_read_ = 0, rounds_ = 0;
   Parcel current_, next_, ahead_, read_back_;
+  std::future<void> reading_;
+  std::unique_ptr<Stream> stream_ = make_stream(Device{}, {.name = "stage-in"});
 };
+
+/// Implements StorePiece for a file that exists.
+void store_piece(const SourceFile& copy, const FilePiece& piece, std::span<const std::byte> bytes,
+                 std::span<std::byte> read_back) {
+  std::ofstream file(copy.path, std::ios::binary | std::ios::in);
+  file.seekp(piece.offset).write(reinterpret_cast<const char*>(bytes.data()), piece.bytes);
+  if (!file.flush()) throw uncopied(copy.path, std::strerror(errno));
+  read_piece(copy, piece, read_back.data());
+}
 
 }  // namespace
 
@@ -220,7 +256,58 @@ std::vector<SourceFile> read_sources(std::string_view listing) {
 FileBroadcast broadcast_files(const std::vector<SourceFile>& sources, const ScratchFiles* copies,
                               comm::World& world, double deadline_s, OnBadCopy on_bad_copy,
                               const std::function<void()>& before_round) {
-  return Relay(world.transport(deadline_s), on_bad_copy).run(sources, copies, before_round);
+  comm::Control control(world.transport(deadline_s));
+  const comm::Topology topology = control.collectives().topology();
+  std::vector<FilePart> parts;
+  for (std::size_t file = 0; file < sources.size(); ++file) add_pieces(file, sources[file].bytes, parts);
+  FileBroadcast result;
+  RingParts ring;
+  for (int node = 0; node < topology.nodes(); ++node) ring[topology.ranks_of(node).front()];
+  auto reader = ring.begin();
+  for (FilePart& part : parts) {
+    if (reader->first == world.rank()) result.bytes_read += part.bytes;
+    reader->second.push_back(std::move(part));
+    if (++reader == ring.end()) reader = ring.begin();
+  }
+  const StorePiece store = [&](const FilePiece& piece, auto bytes, auto read_back) {
+    copies->write(piece.file, piece.offset, bytes);
+    copies->read(piece.file, piece.offset, read_back);
+  };
+  const auto on_error = [&](const Error& error, bool is_read) {
+    if (is_read || on_bad_copy == OnBadCopy::fail) throw Error(error);
+    if (result.failure.empty()) result.failure = error.what();
+  };
+  const auto pause = [&](std::int64_t /*bytes*/) { before_round ? before_round() : void(); };
+  Relay(control.collectives(), {sources, copies != nullptr ? store : nullptr, true, on_error, pause})
+      .run(ring);
+  control.barrier();
+  return result;
+}
+
+std::string copy_files(const std::vector<FileCopy>& copies, comm::Collectives& collectives,
+                       const std::function<void(std::int64_t)>& on_progress) {
+  std::string failure;
+  const auto on_error = [&](const Error& error, bool /*is_read*/) {
+    if (failure.empty()) failure = error.what();
+  };
+  std::vector<SourceFile> files;
+  std::map<std::set<int>, RingParts> rings;
+  for (const auto& [from, to, file] : copies) {
+    std::set<int> ranks(to.begin(), to.end());
+    if (ranks.contains(collectives.rank()) && !std::ofstream(file.path))
+      on_error(uncopied(file.path, std::strerror(errno)), false);
+    ranks.insert(from);
+    RingParts& ring = rings[ranks];
+    for (const int rank : to) ring[rank];
+    add_pieces(files.size(), file.bytes, ring[from]);
+    files.push_back(file);
+  }
+  const StorePiece store = [&](const FilePiece& piece, auto bytes, auto read_back) {
+    store_piece(files[piece.file], piece, bytes, read_back);
+  };
+  Relay relay(collectives, {files, store, false, on_error, on_progress});
+  for (auto& [ranks, ring] : rings) relay.run(ring);
+  return failure;
 }
 
 std::string stage_in_text(const std::vector<SourceFile>& sources, const std::string& place, int nodes,

@@ -1,5 +1,5 @@
-// Copies files to every node over a ring with one rank per node. Each chunk is read by one rank and forwarded
-// to the others.
+// Copies files between hosts, over a ring with one rank per host. The files are cut and joined into parts,
+// each of which is read by one rank and forwarded to the others, so it crosses the link to a host once.
 #pragma once
 
 #include <cstdint>
@@ -8,7 +8,7 @@
 #include <string_view>
 #include <vector>
 
-#include "comm/transport.h"
+#include "comm/collectives.h"
 #include "trainer/files/scratch_files.h"
 
 namespace lockstep::trainer {
@@ -37,6 +37,17 @@ struct FileBroadcast {
                                             const ScratchFiles* copies, comm::World& world, double deadline_s,
                                             OnBadCopy on_bad_copy = OnBadCopy::fail,
                                             const std::function<void()>& before_round = {});
+
+struct FileCopy {
+  int from = 0;
+  std::vector<int> to;
+  SourceFile file;  ///< its path is the source on rank `from`, and the destination on the ranks `to`
+};
+
+/// Collective. Makes the copies, and verifies them by hash. Returns what has failed on this rank, or "".
+/// After a failure on any rank, no copy may be used. `on_progress` gets the bytes that have been read so far.
+[[nodiscard]] std::string copy_files(const std::vector<FileCopy>& copies, comm::Collectives& collectives,
+                                     const std::function<void(std::int64_t)>& on_progress = {});
 
 /// "copied 2 files (1.5 GiB) to /scratch on each of 4 nodes in 3.1 s, reading them once".
 [[nodiscard]] std::string stage_in_text(const std::vector<SourceFile>& sources, const std::string& place,

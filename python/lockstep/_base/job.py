@@ -92,6 +92,11 @@ def shutdown() -> None:
         os.environ.pop(PARENT, None)
 
 
+def host_name() -> str:
+    """Returns a name that the ranks of this node share, and no others."""
+    return hosts.arrival.hosts[hosts.arrival.rank] if hosts else os.uname().nodename
+
+
 def abort(exit_code: int) -> NoReturn:
     """Ends all ranks at once."""
     if hosts is not None:

@@ -15,6 +15,8 @@ FLIGHT_RECORDS_DIRECTORY = "flight-records"
 
 # These files connect one launch of a script with the next.
 SAVES_FILE = ".saves.json"
+LEDGER_FILE = ".copies.json"
+COPIES_DIRECTORY = ".copies"  # for files from other hosts that cannot have their own path
 START_FILE = ".start.json"
 OUTER_STATE_FILE = ".outer-state"  # that of a synchronisation rule at the last stop
 COMPRESSORS_FILE = ".compressors.json"  # those that compress.name=auto has selected

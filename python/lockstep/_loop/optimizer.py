@@ -12,7 +12,7 @@ import torch
 
 from .._base import compressor_classes, compressor_server
 from .._base import torch_private
-from .._base.job import job
+from .._base.job import host_name, job
 from .._base.library import ArgumentError, LockstepError
 from .._base.patching import replaced
 from .._base.process_sets import ProcessSet, global_process_set, optimizer_group
@@ -139,7 +139,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         compressor_server.install()
         names = {id(parameter): name for name, parameter in pairs}
         group = optimizer_group(process_set)
-        resolved = resolve(chosen, group.place.size)
+        resolved = resolve(chosen, group.place.size, lambda: group.allgather_object(host_name()))
         if "betas" in optimizer.defaults:
             _adapt_to_adam(resolved.settings)
         of_gradients = _own_settings(resolved.settings)

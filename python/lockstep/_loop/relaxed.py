@@ -32,7 +32,7 @@ class LibraryLinks(Links):
         self, group: Group, rule: Rule, settings: Mapping[str, object], plan: CompressionPlan
     ) -> None:
         """Collective over `group`."""
-        super().__init__(group.place.rank, group.place.size, rule.groups)
+        super().__init__(group.place.rank, rule.partition(group.place.size))
         self.settings = dict(settings)
         if "compress.exact_steps" in settings:  # the library counts exchanges
             steps = int(str(settings["compress.exact_steps"]))

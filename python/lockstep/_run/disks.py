@@ -8,37 +8,51 @@ from __future__ import annotations
 
 import contextlib
 import os
-import uuid
+import secrets
+from collections.abc import Callable
+from ctypes import CFUNCTYPE, byref, c_char_p, c_double, c_int64
 from pathlib import Path
+from typing import NamedTuple
 
-from .._base.group import Group
+from .._base.group import NO_DEADLINE, Group
+from .._base.library import call_private
 
-# A block passes over a link of 10 Mbit/s within seconds, so no rank waits until its deadline.
-BLOCK_BYTES = 4 << 20
+
+class Transfer(NamedTuple):
+    """One file to copy. `path` is the source on the sender, and the destination on a receiver."""
+
+    sender: int
+    receivers: list[int]
+    size: int
+    path: Path
+
+
+def nearest_directory(path: Path) -> Path:
+    """Returns the path if it is a directory, or else the closest one above it that exists."""
+    return next(filter(os.path.isdir, [path, *path.parents]))
 
 
 class Disks:
-    """The disks of one directory. The first one is that of rank 0."""
+    """The disks of one directory, which need not exist. The first one is that of rank 0."""
 
     def __init__(self, world: Group, directory: Path) -> None:
-        """Collective. Each keeper creates the directory, and a marker that the others look for."""
+        """Collective. Each keeper creates a marker that the others look for."""
         self.world = world
         self.rank = world.place.rank
         self.keepers: list[int] = []
         self.keeper = -1
         # The name is new, so no network file system remembers that it was missing.
-        token = world.broadcast_object(uuid.uuid4().hex)
+        token = world.gather_integers(secrets.randbits(63), "the search for disks")[0]
         unknown = [1]
         while any(unknown):
             first = unknown.index(1)
             self.keepers.append(first)
-            marker = directory / f".disk-{token}-{first}"
+            marker = nearest_directory(directory) / f".disk-{token}-{first}"
             if self.rank == first:
                 self.keeper = first
                 with contextlib.suppress(OSError):
-                    directory.mkdir(parents=True, exist_ok=True)
                     marker.touch()
-            is_marked = world.broadcast_object(self.rank == first and os.path.exists(marker), first)
+            is_marked = world.gather_integers(os.path.exists(marker), "a disk's marker")[first]
             # Without a marker, a rank that has the directory is taken to share it.
             if self.keeper < 0 and os.path.exists(marker if is_marked else directory):
                 self.keeper = first
@@ -48,37 +62,34 @@ class Disks:
         self.are_separate = len(self.keepers) > 1
         self.is_keeper = self.keeper == self.rank
 
-    def copy(self, sender: int, source: Path, destination: Path | None) -> None:
-        """Collective. Copies `source` of the rank `sender` to each rank's `destination`, if any.
+    def copy(
+        self, transfers: list[Transfer], on_progress: Callable[[int], None] = lambda size: None
+    ) -> str:
+        """Collective. Calls copy_files() of trainer/files/file_broadcast.h, and returns the first
+        failure of any rank, or ""."""
+        listing = b"".join(b"%d %b\0" % (each.size, bytes(each.path)) for each in transfers)
+        routes = "\n".join(" ".join(map(str, [e.sender, *e.receivers])) for e in transfers)
+        files = listing, c_int64(len(listing)), routes.encode()
+        deadline, failure = c_double(NO_DEADLINE["run.deadline_s"]), c_char_p()
+        callback = CFUNCTYPE(None, c_int64)(on_progress)
+        call_private("copy_files", self.world.context, *files, deadline, callback, byref(failure))
+        return self.first_failure(os.fsdecode(failure.value or b""))
 
-        Raises OSError on the ranks that have failed, after they have taken part in all collectives.
-        """
-        failure = None
-        with contextlib.ExitStack() as files:
-            reader = writer = None
-            try:
-                reader = files.enter_context(source.open("rb")) if self.rank == sender else None
-                writer = files.enter_context(destination.open("wb")) if destination else None
-            except OSError as error:
-                failure = error
-            block = b""
-            while True:
-                try:
-                    if writer and not failure:
-                        writer.write(block)
-                    block = reader.read(BLOCK_BYTES) if reader and not failure else b""
-                except OSError as error:
-                    failure, block = error, b""
-                block = self.world.broadcast_object(block, sender)
-                if not block:
-                    break
-        if failure:
-            raise failure
+    def first_failure(self, own: str) -> str:
+        """Collective. Returns the first text that is not empty, with the name of its host."""
+        own = own and f"{own} (on {os.uname().nodename})"
+        return next(filter(None, self.world.allgather_object(own)), "")
 
     def collect(self, own: Path, prefix: str) -> None:
         """Collective. Moves the file `own` of each rank R on another disk to PREFIXR on rank 0."""
-        sends = self.world.gather_integers(self.keeper > 0 and own.is_file(), "files for rank 0")
-        for sender in (rank for rank, has_file in enumerate(sends) if has_file):
-            self.copy(sender, own, Path(f"{prefix}{sender}") if self.rank == 0 else None)
-        if sends[self.rank]:
+        sends = self.keeper > 0 and own.is_file()
+        sizes = self.world.gather_integers(own.stat().st_size if sends else -1, "files for rank 0")
+        transfers = [
+            Transfer(sender, [0], size, own if self.rank else Path(f"{prefix}{sender}"))
+            for sender, size in enumerate(sizes)
+            if size >= 0
+        ]
+        if failure := self.copy(transfers):
+            raise OSError(failure)
+        if sends:
             own.unlink()

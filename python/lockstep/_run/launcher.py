@@ -78,7 +78,7 @@ class Launcher:
         self.steps = Steps()
         self.except_hook = exits.ExceptHook()
         self.threads: list[threading.Thread] = []
-        self.restart = Restart(options, groups, directory, observers)
+        self.restart = Restart(options, directory, observers, self.stop)
         try:
             self.store = rendezvous.prepare(options, groups, directory)
         except Exception as raised:
@@ -151,7 +151,7 @@ class Launcher:
         patches.assign("sys.excepthook", self.except_hook)
         self.restart.install()
         served_by = backend.install(options, self.groups, self.communication.nodes())
-        resolved = resolve(options.loop_settings, self.ranks)
+        resolved = resolve(options.loop_settings, self.ranks, lambda: self.groups.hosts)
         self.install_communication(resolved.rule)
         self.steps.install(self.observers.before_step, self.after_step)
         if options.measures:
@@ -178,7 +178,7 @@ class Launcher:
         if options.preset_note and resolved.rule is None:  # a rule has its own note
             self.directory.note(options.preset_note)
         if resolved.rule is not None:
-            self.rule_state = RuleState(resolved.rule, self.communication)
+            self.rule_state = RuleState(resolved.rule, self.communication, self.stop)
             self.observers.members.append(self.rule_state)
 
     def install_communication(self, rule: Rule | None) -> None:
@@ -306,11 +306,13 @@ class Launcher:
 
     def finish(self) -> int:
         """Collective. Writes the results of the run, ends MPI, and returns the exit code."""
-        # The cause depends on the script's signal handlers, which the next line removes.
+        # The cause depends on the script's signal handlers, which ignore() removes.
         cause = self.stop.cause_of_end()
-        self.stop.handlers.ignore()
         causes = self.groups.world.allgather_object(self.usage.cause(cause))
         reason = MEMORY_STOP if MEMORY_STOP in causes else next(filter(None, causes), "")
+        self.directory.tell_reason(reason)
+        self.restart.hand_over(reason)
+        self.stop.handlers.ignore()
         if self.drift.samples:
             # The first rank may have published its last samples only just now.
             with self.store.connection() as store:

@@ -37,6 +37,7 @@ FILE_FUNCTIONS = (
     ),
     *("builtins.open", "io.open", "_io.open", "io.open_code", "_io.open_code"),
 )
+READING_FUNCTIONS = "builtins.open", "io.open", "pathlib.Path.open", "torch.load"
 COLLECTIVES = (
     "allreduce",
     "broadcast",
@@ -176,6 +177,10 @@ SUPERVISING = (
         ("torch._dynamo.eval_frame.TorchPatcher.patch",),
         "Only before PyTorch 2.3: keeps the optimizers' step hooks, which `torch.compile()` would "
         "remove.",
+    ),
+    Patch(
+        READING_FUNCTIONS,
+        "Only if a host has an outdated checkpoint under the latest one's name: reads the copy.",
     ),
     Patch(
         FILE_FUNCTIONS,

@@ -153,10 +153,16 @@ class RunDirectory:
         assert opened is not None
         self.path, self.launch = opened
         self.is_numbered = not options.run_directory
-        self.disks = Disks(groups.world, Path(self.path))
-        if not os.path.isdir(self.path):  # this host may not create rank 0's path
-            self.path = os.path.abspath(Path("runs", Path(self.path).name))
+        # Without MPI, each host has its own command, and writes only where that says.
+        beside = os.path.abspath(Path("runs", Path(self.path).name))
+        if job.hosts is not None and self.rank > 0:
+            self.path = str(Path(options.run_directory or beside).absolute())
+        try:
             os.makedirs(self.path, exist_ok=True)
+        except OSError:  # this host may not create rank 0's path
+            self.path = beside
+            os.makedirs(self.path, exist_ok=True)
+        self.disks = Disks(groups.world, Path(self.path))
         try:
             self.log = os.open(
                 f"{self.path}/{rank_log_name(self.rank)}",
@@ -173,8 +179,9 @@ class RunDirectory:
             job.hosts.tell_agent(run=self.path)
         if self.disks.are_separate:
             self.note(f"the run directory is not shared: the results are on {groups.hosts[0]}")
-        for warning in differences(options.command, self.disks):
-            self.note(warning)
+        if error := differences(options.command, self.disks):
+            self.report_common(error, "config error")
+            self._end_before_start(error)
 
     @staticmethod
     def _open(options: Options) -> tuple[str, str] | LockstepError:
@@ -315,16 +322,24 @@ class RunDirectory:
         """Reports on this host why another rank has ended a job without MPI."""
         flush_streams()
         self.observers.before_abort()
+        self.tell_reason(outcome["reason"] if outcome["status"] == "stopped" else "")
         if self.rank == 0:
             self.record(**outcome)
         if self._is_first():
             self.print(describe(outcome))
+
+    @staticmethod
+    def tell_reason(reason: str) -> None:
+        """Tells the agent that the job is ending, and which request, if any, stops it."""
+        if job.hosts is not None:
+            job.hosts.tell_agent(reason=reason)
 
     def _suspected_host(self) -> str:
         return self.groups.lost_host() if self.blamed_host is None else self.blamed_host
 
     def abort_stopped(self, reason: str) -> NoReturn:
         """Ends the job at once with the exit code of a stop, so that it can be started again."""
+        self.tell_reason(reason)
         if self._becomes_reporter():
             self.record(status="stopped", exit_code=STOPPED, reason=reason)
             self.print(f"stopped by {reason} after {self.step} steps")

@@ -1,7 +1,9 @@
 """Averages tensors over the groups, so that each value crosses the links between them once.
 
 The ranks of a group, its *members*, hold equal tensors. Each member averages a share of them with
-its counterparts in the other groups, and broadcasts the result within its group.
+its counterparts in the other groups, and broadcasts the result within its group. If the groups
+differ in size, only as many members as the smallest has take a share, and each group counts by its
+ranks, as under DDP.
 """
 
 from __future__ import annotations
@@ -43,12 +45,14 @@ def _as_flat(
 class Links(abc.ABC):
     """The connections within a group and between groups. Each route provides the collectives."""
 
-    def __init__(self, rank: int, ranks: int, groups: int) -> None:
-        self.groups = groups
-        self.members = ranks // groups
-        self.member = rank % self.members
-        self.ranks_within = list(range(rank - self.member, rank - self.member + self.members))
-        self.ranks_across = list(range(self.member, ranks, self.members))
+    def __init__(self, rank: int, partition: list[list[int]]) -> None:
+        self.partition, self.groups = partition, len(partition)
+        self.ranks, self.lanes = sum(map(len, partition)), min(map(len, partition))
+        self.ranks_within = next(each for each in partition if rank in each)
+        self.members, self.member = len(self.ranks_within), self.ranks_within.index(rank)
+        self.counterparts = [list(each) for each in zip(*partition)]
+        self.counterparts += [[each] for group in partition for each in group[self.lanes :]]
+        self.ranks_across = next(each for each in self.counterparts if rank in each)
         self.bytes_sent = 0.0  # by this rank; uncompressed all-reduces count as rings
         # Tensors are sent from here. A script may move its model to the CPU, which NCCL cannot use.
         self.device = torch.device("cpu")
@@ -103,10 +107,12 @@ class Links(abc.ABC):
             if shares[self.member] and self.planned != list(shares[self.member]):
                 self.planned = list(shares[self.member])
                 self.plan(shares[self.member])
+            for each in shares[self.member].values() if self.is_unequal else ():
+                each.mul_(self.members * self.groups / self.ranks)
             sent = self.send_deltas(shares[self.member])
         elif shares[self.member]:
             sent = 1.0
-            _as_flat(shares[self.member], device, self.average_across)
+            _as_flat(shares[self.member], device, self._average_by_ranks)
         self.bytes_sent += own_bytes * (sent * ring_share(self.groups) + self.members - 1)
         self.crossing_bytes += own_bytes * sent
         for member, share in enumerate(shares):
@@ -114,11 +120,22 @@ class Links(abc.ABC):
                 _as_flat(share, device, functools.partial(self.broadcast_within, member=member))
         return sent
 
+    @property
+    def is_unequal(self) -> bool:
+        return self.lanes * self.groups != self.ranks
+
+    def _average_by_ranks(self, flat: torch.Tensor) -> None:
+        if not self.is_unequal:
+            return self.average_across(flat)
+        # In this order, a count that all groups share stays an integer.
+        self.average_across(flat.mul_(self.members * self.groups))
+        flat.div_(self.ranks)
+
     def _shares(self, tensors: Tensors) -> list[dict[str, torch.Tensor]]:
         """Returns the tensors of each member. The largest remaining one goes to the smallest
         share."""
         shares: list[dict[str, torch.Tensor]] = [{} for _ in range(self.members)]
-        sizes = [0] * self.members
+        sizes = [0] * self.lanes
         for name, each in sorted(tensors.items(), key=lambda item: -item[1].numel()):
             member = sizes.index(min(sizes))
             shares[member][name] = each

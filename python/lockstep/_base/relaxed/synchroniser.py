@@ -150,11 +150,11 @@ class Synchroniser:
 
     def _are_in_step(self, statuses: list[Any]) -> bool:
         """Returns whether all ranks have come for this rule, and each group after the same step."""
-        members = self.links.members
         return IDLE not in statuses and all(
-            each.label == self.label
-            and each.has_stepped == statuses[rank - rank % members].has_stepped
-            for rank, each in enumerate(statuses)
+            statuses[rank].label == self.label
+            and statuses[rank].has_stepped == statuses[group[0]].has_stepped
+            for group in self.links.partition
+            for rank in group
         )
 
     def place(self) -> object:

@@ -1,7 +1,8 @@
 """The process that the user starts on each host. It runs torchrun's agent, or the one rank that a
 platform has asked for, and starts that again after a failure.
 
-All ranks of a job exit with the same code (lifeline.py), so all hosts decide alike.
+All ranks of a job exit with the same code (lifeline.py), so all hosts decide alike. Each attempt
+has a new process, and so a new store if this host serves it. A *token* tells these stores apart.
 """
 
 from __future__ import annotations
@@ -16,18 +17,29 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
+import uuid
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NoReturn
 
 from ..._base.library import CHECKPOINT, COMMUNICATION, CONFIG, DIVERGED, STOPPED, LockstepError
 from ..check.descendants import children
 from ..options import Options
-from .arrival import DEFAULT_PORT, STOP_SIGNALS, Patience, absent, peek
+from . import sockets
+from .arrival import STOP_SIGNALS, Patience, absent, client_of, peek, reach
 
 VARIABLE = "LOCKSTEP_AGENT"  # names the file in which the ranks leave facts for their agent
+ELASTIC = "LOCKSTEP_ELASTIC"  # is set for the ranks of --nnodes MIN:MAX
 RELAUNCH = "LOCKSTEP_RELAUNCH"
 FINAL = 0, STOPPED, CHECKPOINT, DIVERGED  # a restart would not change these results
-C10D_PORT = 29400  # the default of --rdzv-backend=c10d
+C10D_PORT, JOIN_WITHIN_S = 29400, 600  # the defaults of --rdzv-backend=c10d
+TOKEN = "lockstep/token"
+LOOK_EVERY_S, TOKEN_LOOKS = 0.25, 20  # the agent that serves a store may connect after the others
+
+
+class HostsChanged(Exception):
+    """torchrun's agent has stopped the ranks, because a new host is waiting."""
 
 
 def _print(text: str) -> None:
@@ -56,26 +68,61 @@ class Agent:
         self.file = Path(os.environ[VARIABLE])
         os.environ[RELAUNCH] = str(self.restarts)
         os.environ["LOCKSTEP_MAX_RESTARTS"] = str(self.max_restarts)
+        self.earlier = self._facts()  # those that the previous attempt has passed on
+        self.file.write_text("")
+        self.endpoint: tuple[str, int] | None = None  # of the store, unless that is etcd's
+        self.token = ""  # empty if no agent serves the store
+        self.serves = False
+        self.close_rendezvous: Callable[[], object] = lambda: None
 
     def _facts(self) -> dict[str, Any]:
         lines = self.file.read_text().splitlines() if self.file.exists() else []
         return {key: value for line in lines for key, value in json.loads(line).items()}
 
     def run(self) -> NoReturn:
-        if "run" in (facts := self._facts()) and not self.options.run_directory:
-            self.command.insert(2, f"--run-dir={facts['run']}")
+        if self.earlier.get("run") and not self.options.run_directory:
+            self.command.insert(2, f"--run-dir={self.earlier['run']}")
         threading.Thread(target=self._forward_signals, daemon=True).start()
         code = self._run_torchrun() if self.torchrun else self._run_rank()
         if code < 0:
             _print(f"a rank on {socket.gethostname()} was killed by {signal.Signals(-code).name}")
             code = 128 - code
-        needs_memory = self._facts().get("needs_memory") == self.restarts
-        is_final = (code in FINAL and not needs_memory) or self.was_signalled
-        if is_final or self.restarts >= self.max_restarts:
+        if not self.was_signalled and self._have_hosts_changed(code):
+            _print("the hosts have changed; meeting them again")
+            self._restart(self.restarts)
+        is_final = code in FINAL and self._facts().get("needs_memory") != self.restarts
+        if is_final or self.was_signalled or self.restarts >= self.max_restarts:
+            # torchrun too leaves the rendezvous open after a signal, for the same command.
+            if code != STOPPED and not self.was_signalled and (self.serves or not self.token):
+                with contextlib.suppress(Exception):
+                    self.close_rendezvous()
             self._exit(code, is_regular=code == 0)
         _print(f"exited with code {code}; restart {self.restarts + 1} of {self.max_restarts}")
-        os.environ[RELAUNCH] = str(self.restarts + 1)
-        os.closerange(3, 4096)  # a new process serves a new store
+        self._restart(self.restarts + 1)
+
+    def _have_hosts_changed(self, code: int) -> bool:
+        """Returns whether the attempt has ended without a failure, and so costs no restart."""
+        facts, is_elastic = self._facts(), ELASTIC in os.environ
+        if code == STOPPED:  # only the host that gets SIGTERM leaves, whereas SIGUSR1 stops the job
+            return is_elastic and facts.get("reason") == "SIGTERM"
+        if code != COMMUNICATION or "run" in facts or not (is_elastic or self.max_restarts):
+            return False
+        # The script has not begun, perhaps because the store was about to end.
+        return bool(self.token) and not self.serves and self._read_token() != self.token
+
+    def _read_token(self) -> str:
+        """Returns the token of the store, or "" if it has none or does not answer."""
+        with contextlib.suppress(RuntimeError):
+            if self.endpoint and reach(*self.endpoint):
+                return peek(client_of(*self.endpoint), TOKEN) or ""
+        return ""
+
+    def _restart(self, restarts: int) -> NoReturn:
+        run = self._facts().get("run")
+        ending = self.token if run and not self.serves else ""
+        self.file.write_text(json.dumps(dict(run=run or self.earlier.get("run"), ending=ending)))
+        os.environ[RELAUNCH] = str(restarts)
+        os.closerange(3, 4096)
         os.execv(sys.executable, [sys.executable, *sys.argv])
 
     def _exit(self, code: int, is_regular: bool = False) -> NoReturn:
@@ -105,15 +152,23 @@ class Agent:
         """Returns the exit code of the rank that has failed first, or 0."""
         from torch.distributed import run
         from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
+        from torch.distributed.elastic.rendezvous import RendezvousClosedError, registry
 
         # The ranks report their own errors.
         logging.getLogger("torch.distributed.elastic.multiprocessing.api").disabled = True
         # argparse would take some of the command's options for abbreviations of its own.
         parsed = run.parse_args([*self.torchrun, "--max-restarts=0", "--no-python", "lockstep"])
         parsed.training_script, *parsed.training_script_args = self.command
-        threading.Thread(target=self._call_roll, args=(parsed,), daemon=True).start()
+        if ":" in parsed.nnodes:
+            os.environ[ELASTIC] = "1"
+        create = registry.get_rendezvous_handler
+        vars(registry)["get_rendezvous_handler"] = lambda each: self._adapt(parsed, create, each)
         try:
             run.run(parsed)
+        except HostsChanged:
+            os.environ[ELASTIC] = "1"
+            self.file.write_text(json.dumps({**self._facts(), "reason": "SIGTERM"}))
+            return STOPPED
         except ChildFailedError as failed:
             codes = [each.exitcode for each in failed.failures.values()]
             # The agent sends SIGTERM to the others, which may end one that is still starting.
@@ -121,33 +176,82 @@ class Agent:
         except (AssertionError, ValueError) as error:
             _print(f"config error: torchrun rejects its options: {error}")
             self._exit(CONFIG)
+        except RendezvousClosedError:
+            _print_failure("a job with this --rdzv-id has ended; choose another for a new job")
+            self._exit(COMMUNICATION)
         except Exception as error:
-            summary = str(error).partition("\n")[0]
+            summary = str(error).partition("\n")[0] or type(error).__name__
             _print_failure(f"the hosts cannot meet: {summary}")
             return COMMUNICATION
         return 0
 
-    def _call_roll(self, parsed: Any) -> None:
-        """Names the hosts that do not arrive, for which torchrun's agent waits in silence."""
+    def _adapt(self, parsed: Any, create: Callable[[Any], Any], parameters: Any) -> Any:
+        """Returns torchrun's handler of the rendezvous, changed so that this agent decides when the
+        ranks end, when they start again, and when the rendezvous is closed."""
+        if parameters.backend in ("static", "c10d"):
+            self._find_store(parsed, parameters)
+        with sockets.kept_alive():
+            handler = create(parameters)
+        meet, count_waiting = handler.next_rendezvous, handler.num_nodes_waiting
+
+        def refuse() -> NoReturn:
+            raise HostsChanged
+
+        def meet_once() -> Any:
+            handler.next_rendezvous = refuse
+            with sockets.kept_alive():
+                return meet()
+
+        def count_while_running() -> int:
+            try:
+                return 0 if "reason" in self._facts() else int(count_waiting())
+            except Exception:  # the ranks notice a lost host, and agree on their exit code
+                handler.num_nodes_waiting = lambda: 0
+                return 0
+
+        self.close_rendezvous, handler.shutdown = handler.shutdown, lambda: True
+        handler.next_rendezvous, handler.num_nodes_waiting = meet_once, count_while_running
+        return handler
+
+    def _find_store(self, parsed: Any, parameters: Any) -> None:
+        """Waits until the store of the last attempt is replaced, and starts the roll call."""
         from torch.distributed.elastic.rendezvous.utils import parse_rendezvous_endpoint
 
-        patience = Patience(self.options, warns=True)
-        endpoint = (
-            parsed.rdzv_endpoint or f"{parsed.master_addr}:{parsed.master_port or DEFAULT_PORT}"
-        )
+        self.endpoint = address, port = parse_rendezvous_endpoint(parameters.endpoint, C10D_PORT)
+        limit_s = parameters.get_as_int("timeout")
+        if parameters.backend == "c10d":
+            limit_s = parameters.get_as_int("join_timeout", JOIN_WITHIN_S)
+        patience = Patience(self.options, warns=True, default_s=limit_s)
+        with self._ending_on_error():
+            while self.earlier.get("ending") and self._read_token() in ("", self.earlier["ending"]):
+                patience.pause(f"the first host has not restarted at {address}:{port}")
+                time.sleep(LOOK_EVERY_S)
+        roll = patience, parameters, parsed.node_rank
+        threading.Thread(target=self._call_roll, args=roll, daemon=True).start()
+
+    @contextlib.contextmanager
+    def _ending_on_error(self) -> Iterator[None]:
         try:
-            if parsed.rdzv_backend not in ("static", "c10d"):
-                return
-            store, _ = patience.connect(*parse_rendezvous_endpoint(endpoint, C10D_PORT))
-            prefix = f"lockstep/{parsed.rdzv_id}/node"
-            is_numbered = parsed.rdzv_backend == "static"
-            node = parsed.node_rank if is_numbered else store.add(prefix, 1) - 1
-            store.set(f"{prefix} {node}", json.dumps(socket.gethostname()))
-            nodes = range(int(parsed.nnodes.partition(":")[0]))
-            while not all(hosts := [peek(store, f"{prefix} {each}") for each in nodes]):
-                patience.pause(absent("node", hosts))
+            yield
         except LockstepError as error:
             _print_failure(str(error))
             self._exit(error.status)
-        except (RuntimeError, ValueError):  # the agent reports a lost store and a bad option
-            pass
+
+    def _call_roll(self, patience: Patience, parameters: Any, number: int) -> None:
+        """Names the hosts that do not arrive, for which torchrun's agent waits in silence."""
+        assert self.endpoint is not None
+        # The agent reports a lost store.
+        with contextlib.suppress(RuntimeError), self._ending_on_error():
+            store, _ = patience.connect(*self.endpoint)
+            self.serves = self.endpoint[1] in sockets.listening(sockets.descriptors())
+            if self.serves:
+                store.set(TOKEN, json.dumps(uuid.uuid4().hex))
+            prefix = f"lockstep/{parameters.run_id}/node"
+            node = number if parameters.backend == "static" else store.add(prefix, 1) - 1
+            store.set(f"{prefix} {node}", json.dumps(socket.gethostname()))
+            nodes = range(parameters.min_nodes)
+            while not all(hosts := [peek(store, f"{prefix} {each}") for each in nodes]):
+                patience.pause(absent("node", hosts))
+            for _ in range(TOKEN_LOOKS):
+                self.token = self.token or peek(store, TOKEN) or ""
+                time.sleep(LOOK_EVERY_S)

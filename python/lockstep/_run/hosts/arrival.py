@@ -23,16 +23,18 @@ from torch.distributed import PrefixStore, TCPStore  # type: ignore[attr-defined
 
 from ..._base.library import COMMUNICATION, STOPPED, LockstepError, library
 from ..options import Options
+from . import sockets
 
 AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
 # Builds without libuv need this option. From 2.16 on, it is ignored with a warning.
 CLIENT_OPTIONS: dict[str, Any] = {"use_libuv": False} if torch.__version__ < "2.16.0.dev0" else {}
 STORE_TIMEOUT = timedelta(seconds=30)
 DEFAULT_PORT = 29500  # torchrun's
-ARRIVE_WITHIN_S = 600  # torchrun's
+ARRIVE_WITHIN_S = 900  # torchrun's
 WARN_AFTER_S = 20
 STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
 PROBE_S = 5
+SAME_COMMAND = "start the same command on each host, with its own number and the first's address"
 COMPARED = "steps", "cpu_backend", "measures", "on_nonfinite", "memory_stop", "on_restart"
 
 
@@ -55,12 +57,16 @@ def reach(address: str, port: int) -> tuple[str, str] | None:
         return None
 
 
+def client_of(address: str, port: int) -> Any:
+    with sockets.kept_alive():
+        return TCPStore(address, port, timeout=STORE_TIMEOUT, **CLIENT_OPTIONS)
+
+
 class Patience:
     """The wait for the other hosts. It names those that are missing."""
 
-    def __init__(self, options: Options, warns: bool) -> None:
-        is_set = "run.deadline_s" in options.settings
-        self.limit_s = options.deadline_s if is_set else ARRIVE_WITHIN_S
+    def __init__(self, options: Options, warns: bool, default_s: float = ARRIVE_WITHIN_S) -> None:
+        self.limit_s = options.deadline_s if "run.deadline_s" in options.settings else default_s
         self.began = time.monotonic()
         self.warns = warns
 
@@ -68,10 +74,9 @@ class Patience:
     def waited_s(self) -> float:
         return time.monotonic() - self.began
 
-    def pause(self, missing: str) -> None:
+    def pause(self, missing: str, hint: str = SAME_COMMAND) -> None:
         """Sleeps briefly. Raises LockstepError after the time limit."""
         waited_s = self.waited_s
-        hint = "start the same command on each host, with its own number and the first's address"
         if waited_s > self.limit_s:
             raise LockstepError(f"{missing} within {self.limit_s:g} s", hint, COMMUNICATION)
         if self.warns and waited_s > WARN_AFTER_S:
@@ -83,7 +88,7 @@ class Patience:
         """Returns a client of the store once it answers, and the result of reach()."""
         while (ends := reach(address, port)) is None:
             self.pause(f"the first host has not answered at {address}:{port}")
-        return TCPStore(address, port, timeout=STORE_TIMEOUT, **CLIENT_OPTIONS), ends
+        return client_of(address, port), ends
 
 
 def absent(kind: str, hosts: list[str | None]) -> str:
@@ -97,11 +102,11 @@ def absent(kind: str, hosts: list[str | None]) -> str:
 
 
 class RankPatience(Patience):
-    def pause(self, missing: str) -> None:
+    def pause(self, missing: str, hint: str = SAME_COMMAND) -> None:
         # cli/run.cpp has blocked these signals. If all ranks arrive soon, they stop together.
         if self.waited_s > PROBE_S and signal.sigpending() & STOP_SIGNALS:
             sys.exit(STOPPED)
-        super().pause(missing)
+        super().pause(missing, hint)
 
 
 def _number(name: str, default: int | None = None) -> int:
@@ -140,9 +145,11 @@ class Arrival:
         client, ends = patience.connect(self.address, self.port)
         common = {
             "the version of Lockstep": library().lockstep_version().decode(),
-            "the version of PyTorch": torch.__version__.partition("+")[0],
+            "the version of PyTorch": ".".join(torch.__version__.split(".")[:2]),
             "WORLD_SIZE": self.size,
             "the use of --stage": bool(options.stage),
+            "the use of --checkpoints": bool(options.checkpoints),
+            "--start-from": options.start_from if options.start_from in ("", "scratch") else "PATH",
             **{name: getattr(options, name) for name in COMPARED},
             **options.settings,
         }
@@ -202,11 +209,19 @@ class Arrival:
     def own_address(self) -> str:
         """Returns the address at which the other hosts reach this one.
 
-        The first host may reach its own store through the loopback, so it asks the others.
+        The first host may reach its own store through the loopback, so it asks the others. What
+        they have connected to may be forwarded, and then the host's name decides, as in Gloo.
         """
         local = self.cards[self.rank]["ends"][0]
-        outside = (each["ends"][1] for each in self.cards if not is_loopback(each["ends"][0]))
-        return str(next(outside, local) if is_loopback(local) else local)
+        outside = [each["ends"][1] for each in self.cards if not is_loopback(each["ends"][0])]
+        if len({each["host"] for each in self.cards}) > 1:
+            outside.append(socket.gethostname())
+        for name in dict.fromkeys(outside) if is_loopback(local) else ():
+            with contextlib.suppress(OSError):
+                family, *_, address = socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM)[0]
+                socket.create_server(address, family=family).close()  # fails unless it is local
+                return str(address[0])
+        return str(local)
 
 
 def is_loopback(address: str) -> bool:

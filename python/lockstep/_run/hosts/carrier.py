@@ -19,8 +19,10 @@ from torch.distributed import PrefixStore  # type: ignore[attr-defined]
 
 from ..._base import torch_private
 from ..._base.library import call_private
+from . import sockets
 
-LONGEST_WAIT = timedelta(days=20)  # Gloo counts milliseconds in 31 bits
+LONGEST_CONNECT = timedelta(days=20)  # the timeouts of sockets count milliseconds in 31 bits
+LONGEST_WAIT = timedelta(days=36500)  # for a message
 ERROR_BYTES = 1024  # equals kCarryErrorBytes
 
 
@@ -51,7 +53,8 @@ class Carrier:
     def __init__(self, store: Any, device: Any, rank: int, nodes: Sequence[int]) -> None:
         """Collective. `nodes` has the node of each rank, and `store` has no keys yet."""
         self.store, self.device, self.rank, self.nodes = store, device, rank, nodes
-        self.gloo = torch_private.gloo_group(store, rank, len(nodes), device, LONGEST_WAIT)
+        with sockets.kept_alive():
+            self.gloo = torch_private.gloo_group(store, rank, len(nodes), device, LONGEST_CONNECT)
         self.subgroups: collections.Counter[tuple[int, ...]] = collections.Counter()
         self.callback = Carry(self._carry)
         self.context = c_void_p()

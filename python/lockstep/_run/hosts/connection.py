@@ -4,15 +4,23 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import os
+import threading
+from concurrent.futures import Future, wait
+from typing import Any
 
 from ..._base import job, torch_private
 from ..._base.library import COMMUNICATION, LockstepError
 from ..options import Options
-from .agent import VARIABLE
-from .arrival import Arrival
+from . import sockets
+from .agent import ELASTIC, VARIABLE
+from .arrival import Arrival, RankPatience
 from .carrier import Carrier, calm_gloo_threads
 from .lifeline import Lifeline
+
+CONNECT_WITHIN_S = 45
+HINT = "allow TCP between the hosts on all ports; GLOO_SOCKET_IFNAME selects the interface"
 
 
 class Hosts:
@@ -21,21 +29,49 @@ class Hosts:
     def __init__(self, options: Options) -> None:
         """Collective. Raises LockstepError if the ranks cannot connect."""
         self.agent_file = os.environ.pop(VARIABLE, "")
+        self.is_elastic = bool(os.environ.pop(ELASTIC, ""))  # the job continues without a host
         try:
-            self.arrival = arrival = Arrival(options)
-            # All of Lockstep's groups share one device, and so one port and one thread.
-            interface = os.environ.get("GLOO_SOCKET_IFNAME", "").partition(",")[0]
-            device = torch_private.gloo_device(interface, arrival.own_address())
-            self.lifeline = Lifeline(arrival, device)
-            self.carrier = Carrier(arrival.store, device, arrival.rank, arrival.nodes)
+            self.arrival = Arrival(options)
+            self._connect(options)
         except LockstepError:
             raise
         except RuntimeError as error:
-            hint = "allow TCP between the hosts; GLOO_SOCKET_IFNAME selects the interface"
             problem = "the ranks cannot connect: " + str(error).partition("\n")[0]
-            raise LockstepError(problem, hint, COMMUNICATION) from None
+            raise LockstepError(problem, HINT, COMMUNICATION) from None
         calm_gloo_threads()
         job.hosts = self
+
+    def _connect(self, options: Options) -> None:
+        """Collective. Gloo waits in silence, so another thread does that."""
+        arrival, before = self.arrival, sockets.descriptors()
+        # All of Lockstep's groups share one device, and so one port and one thread.
+        interface = os.environ.get("GLOO_SOCKET_IFNAME", "").partition(",")[0]
+        device = torch_private.gloo_device(interface, arrival.own_address())
+        ports = sockets.listening(sockets.descriptors() - before)
+        own = f"{interface or arrival.own_address()}:{min(ports, default='*')}"
+        connected: Future[Any] = Future()
+        deadline_s = options.deadline_s if "run.deadline_s" in options.settings else math.inf
+
+        def connect() -> None:
+            try:
+                self.lifeline = Lifeline(arrival, device, deadline_s)
+                connected.set_result(Carrier(arrival.store, device, arrival.rank, arrival.nodes))
+            except Exception as error:
+                connected.set_exception(error)
+
+        patience = RankPatience(options, warns=False)
+        patience.limit_s = min(deadline_s, CONNECT_WITHIN_S + arrival.size / 10)
+        threading.Thread(target=connect, name="lockstep connects", daemon=True).start()
+        while not wait([connected], 1).done:
+            reached = sockets.silences(sockets.descriptors() - before)
+            ends = {host: card["ends"][0] for host, card in zip(arrival.hosts, arrival.cards)}
+            del ends[arrival.hosts[arrival.rank]]
+            missing = ", ".join(f"{k} ({v})" for k, v in ends.items() if v not in reached)
+            problem = (
+                f"rank {arrival.rank} at {own} has not connected with {missing or 'all ranks'}"
+            )
+            patience.pause(problem, HINT)
+        self.carrier = connected.result()
 
     def tell_agent(self, **facts: object) -> None:
         """Leaves facts for the next launch, if Lockstep's agent has started this rank."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import socket
+import signal
 import sys
 import threading
 import time
@@ -22,42 +22,30 @@ import torch
 from torch.distributed import PrefixStore  # type: ignore[attr-defined]
 
 from ..._base import torch_private
-from ..._base.library import COMMUNICATION, LockstepError, library
-from .arrival import Arrival
-from .carrier import LONGEST_WAIT
+from ..._base.library import COMMUNICATION, STOPPED, LockstepError, library
+from . import sockets
+from .arrival import STOP_SIGNALS, Arrival
+from .carrier import LONGEST_CONNECT, LONGEST_WAIT
 
 NOTICE_BYTES = 1 << 15
 TEXT_LENGTH = 800  # of each text in a notice
 SEND_WITHIN = timedelta(seconds=2)
 LET_SCRIPT_CLEAN_UP_S = 0.5
 PROBES = 5
+SILENT_FOR_S = 900  # about as long as Linux retransmits, which also limits a pause under torchrun
+WARN_AFTER_S = 15
 Outcome = dict[str, Any]  # fields of outcome.json
 
 
-def _descriptors() -> set[int]:
-    return {
-        int(name) for name in os.listdir("/proc/self/fd") if os.path.exists(f"/proc/self/fd/{name}")
-    }
-
-
-def _heartbeat_timeout_s() -> int:
-    text = os.environ.get("LOCKSTEP_HEARTBEAT_TIMEOUT") or "15"
+def _heartbeat_timeout_s(deadline_s: float) -> int:
+    default_s = max(3, int(min(SILENT_FOR_S, deadline_s)))
+    text = os.environ.get("LOCKSTEP_HEARTBEAT_TIMEOUT") or str(default_s)
     if not text.isdecimal() or not (int(text) == 0 or 3 <= int(text) <= 86400):
         raise LockstepError(
             "LOCKSTEP_HEARTBEAT_TIMEOUT must be an integer from 3 to 86400, or 0",
             "give the timeout in seconds, or 0 to turn the heartbeat off",
         )
     return int(text)
-
-
-def _keep_alive(descriptor: int, timeout_s: int) -> None:
-    """Makes a connection fail once its other end has been silent for so long."""
-    interval_s = max(1, timeout_s // PROBES)
-    with contextlib.suppress(OSError), socket.fromfd(descriptor, socket.AF_INET, 1) as connection:
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, interval_s)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_s * 1000)
 
 
 def describe(outcome: Outcome) -> str:
@@ -69,7 +57,7 @@ def describe(outcome: Outcome) -> str:
 class Lifeline:
     """This rank's place in the ring."""
 
-    def __init__(self, arrival: Arrival, device: Any) -> None:
+    def __init__(self, arrival: Arrival, device: Any, deadline_s: float) -> None:
         """Collective."""
         self.arrival = arrival
         self.previous, self.next = ((arrival.rank + each) % arrival.size for each in (-1, 1))
@@ -79,17 +67,39 @@ class Lifeline:
         )
         self.sending = threading.Lock()
         self.may_send = arrival.size > 1  # a rank sends only one notice
-        self.timeout_s = _heartbeat_timeout_s()
-        before = _descriptors()
+        self.stop_signal: Callable[[], int] = lambda: 0  # returns one that is no longer pending
+        self.timeout_s = _heartbeat_timeout_s(deadline_s)
         store = PrefixStore("lifeline", arrival.store)
-        self.gloo = torch_private.gloo_group(
-            store, arrival.rank, arrival.size, device, LONGEST_WAIT
-        )
-        for descriptor in _descriptors() - before if self.timeout_s else ():
-            _keep_alive(descriptor, self.timeout_s)
+        every_s = max(1, min(self.timeout_s or WARN_AFTER_S, WARN_AFTER_S) // PROBES)
+        with sockets.kept_alive(every_s, self.timeout_s) as self.connections:
+            self.gloo = torch_private.gloo_group(
+                store, arrival.rank, arrival.size, device, LONGEST_CONNECT
+            )
         self.thread = threading.Thread(target=self._listen, name="lockstep lifeline", daemon=True)
         if arrival.size > 1:
             self.thread.start()
+        if len(set(arrival.nodes)) > 1:
+            threading.Thread(target=self._watch_link, name="lockstep link", daemon=True).start()
+
+    def _watch_link(self) -> None:
+        """Reports a pause of the link, and ends the job if a stop signal comes during one, because
+        the ranks could not agree on a step."""
+        reported: set[str] = set()
+        is_first = (
+            self.arrival.nodes.index(self.arrival.nodes[self.arrival.rank]) == self.arrival.rank
+        )
+        while self.thread.is_alive():
+            silent = {k for k, v in sockets.silences(self.connections).items() if v > WARN_AFTER_S}
+            number = max(self.stop_signal(), *signal.sigpending() & STOP_SIGNALS, 0)
+            if silent and number:
+                reason = signal.Signals(number).name
+                self._end(dict(status="stopped", exit_code=STOPPED, reason=reason))
+            for address in silent - reported if is_first else ():
+                limit = f"up to {self.timeout_s} s (LOCKSTEP_HEARTBEAT_TIMEOUT)"
+                text = f"{address} has not responded for {WARN_AFTER_S} s; waiting"
+                sys.stderr.write(f"lockstep: warning: {text} {limit if self.timeout_s else ''}\n")
+            reported = silent
+            self.thread.join(WARN_AFTER_S / PROBES)
 
     def _send(self, notice: Outcome) -> None:
         """Passes a notice to the next rank, unless that has got one or is gone."""
@@ -107,12 +117,15 @@ class Lifeline:
     def _listen(self) -> None:
         text = bytearray(NOTICE_BYTES)
         try:
-            self.gloo.recv([torch.frombuffer(text, dtype=torch.uint8)], self.previous, 0).wait()
+            tensor = torch.frombuffer(text, dtype=torch.uint8)
+            self.gloo.recv([tensor], self.previous, 0).wait(LONGEST_WAIT)
             notice = json.loads(text)
         except RuntimeError as error:
             notice = self._loss(is_silent="timed out" in str(error) or "route" in str(error))
-        if not notice:
-            return
+        if notice:
+            self._end(notice)
+
+    def _end(self, notice: Outcome) -> None:
         self._send(notice)
         try:
             if "reason" in notice:

@@ -24,16 +24,13 @@ class TorchLinks(Links):
 
     def __init__(self, context: Context, rule: Rule) -> None:
         """Collective."""
-        super().__init__(dist.get_rank(), dist.get_world_size(), rule.groups)
+        super().__init__(dist.get_rank(), rule.partition(dist.get_world_size()))
         self.world = dist.group.WORLD
         self.timeout_s = torch_private.group_timeout(self.world).total_seconds()
-        ranks = range(dist.get_world_size())
-        self.within = self._own_group(
-            [ranks[first : first + self.members] for first in ranks[:: self.members]]
-        )
-        self.across = self._own_group([ranks[each :: self.members] for each in range(self.members)])
+        self.within = self._own_group(self.partition)
+        self.across = self._own_group(self.counterparts)
         self.deltas = (
-            Average(context, self.across, self, rule.period, model=list(ranks))
+            Average(context, self.across, self, rule.period, model=list(range(self.ranks)))
             if self.groups > 1
             else None
         )
@@ -41,13 +38,13 @@ class TorchLinks(Links):
         # The models since the last synchronisation, by id(), and the buffers that DDP leaves out.
         self.modules: dict[int, tuple[nn.Module, set[str]]] = {}
 
-    def _own_group(self, partition: list[range]) -> Any:
-        """Collective. Returns this rank's process group in a partition, or None if it is alone."""
-        if len(partition[0]) == 1:
+    def _own_group(self, partition: list[list[int]]) -> Any:
+        """Collective. Returns this rank's process group of a partition; None if all are alone."""
+        if len(partition) == self.ranks:
             return None
         if len(partition) == 1:
             return self.world
-        return own_subgroup(list(map(list, partition)))
+        return own_subgroup(partition)
 
     def contains(self, group: Any) -> bool:
         """Returns whether a process group, or else the default one, is within this group."""

@@ -22,8 +22,9 @@ from ..._base.run_files import OUTER_STATE_FILE
 from ..._base.user_code import is_script_thread
 from ..compression.stored import UNREADABLE
 from ..distributed.context import Context
+from ..disks import Transfer
 from ..observers import Observer
-from ..restart.copies import COPIES_DIRECTORY, Copies
+from ..supervision.stop import Stop
 
 FORMAT = 1
 # Momentum m amplifies updates up to 1 / (1 - m) times. DiLoCo's 0.9 was tuned for 50 to 500 steps.
@@ -33,7 +34,7 @@ HIGH_MOMENTUM, SHORT_PERIOD = 0.8, 50
 class RuleState(Observer):
     """Serves the rule of DDP models and those of DistributedOptimizer alike."""
 
-    def __init__(self, rule: Rule, context: Context) -> None:
+    def __init__(self, rule: Rule, context: Context, stop: Stop) -> None:
         """Collective. Reads the state of the previous launch, if all ranks can."""
         self.rule = rule
         self.directory = directory = context.directory
@@ -45,7 +46,7 @@ class RuleState(Observer):
         self.instances: list[LocalSteps] = []
         self.source = directory.left_at_stop(OUTER_STATE_FILE) or self.path
         if directory.disks.are_separate:
-            self.source = self._copy_of_first_disk()
+            self.source = self._copy_of_first_disk(stop)
         stored = self._read()
         launches = self.world.allgather_object(stored.get("launch"))
         self.has_stored = launches[0] is not None
@@ -63,13 +64,15 @@ class RuleState(Observer):
                 f"the loss oscillates, set sync.{rule.name}.momentum=0.6"
             )
 
-    def _copy_of_first_disk(self) -> Path:
+    def _copy_of_first_disk(self, stop: Stop) -> Path:
         """Collective. Returns where this rank finds the file that rank 0 has stored."""
-        copy = self.source if self.directory.disks.keeper == 0 else self.path
-        if not self.world.broadcast_object(self.source.exists()):
-            return copy
-        elsewhere = Path(self.directory.path, COPIES_DIRECTORY, "outer")
-        return Copies(self.world, copy, []).complete(elsewhere)
+        disks = self.directory.disks
+        own = self.source if disks.keeper == 0 else self.path
+        size = self.world.broadcast_object(self.source.exists() and self.source.stat().st_size)
+        if size:  # _read() rejects an incomplete copy
+            with stop.interruptible(lambda: None):
+                disks.copy([Transfer(0, disks.keepers[1:], size, own)])
+        return own
 
     def _read(self) -> dict[str, Any]:
         """Returns the stored state, or nothing if it is missing, damaged or of another rule."""
@@ -137,7 +140,9 @@ class RuleState(Observer):
             )
         counts = {"outer_steps": first.outer_steps, "averages": first.averages}
         outcome = {"share_of_ddp_bytes": share, "fallback": first.violation or None}
-        return {"sync": {**self.rule._asdict(), **counts, **outcome}}
+        rule = self.rule._asdict()
+        del rule["sites"]
+        return {"sync": {**rule, **counts, **outcome}}
 
     def _write(self, states: list[dict[str, Any]]) -> None:
         """Replaces the stored state. A plain average has none: its anchor does not matter."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import collections
 import enum
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -102,7 +103,7 @@ class Evidence:
         choices = [_written_by(each.versions, candidate.modified_ns) for each in self.older]
         return max(choices, key=len, default={})
 
-    def _count_kinds(self, versions: Versions) -> collections.Counter[str]:
+    def _count_kinds(self, versions: Iterable[str]) -> collections.Counter[str]:
         """Counts files by their names without numbers. Text counts only after a possible kill."""
         counts_all = self.may_be_cut and not self.is_finished
         names = (name for name in versions if counts_all or STATE_SUFFIX.search(name))
@@ -114,12 +115,16 @@ class Evidence:
         more files."""
         if len(self.previous) <= 1:
             return collections.Counter()
-        return self._count_kinds(self.previous) - self._count_kinds(self.candidate.versions)
+        return self._count_kinds(self.previous) - self._own_kinds
+
+    @cached_property
+    def _own_kinds(self) -> collections.Counter[str]:
+        return self._count_kinds({*self.candidate.versions, *self.candidate.elsewhere})
 
     @property
     def missing_kind(self) -> str:
         """Returns a file of the previous save of whose kind the candidate has none, if any."""
-        missing = self.shortfall.keys() - self._count_kinds(self.candidate.versions).keys()
+        missing = self.shortfall.keys() - self._own_kinds.keys()
         names = (name for name in self.previous if without_numbers(name) in missing)
         return min(names, key=without_numbers, default="")
 
@@ -131,7 +136,8 @@ class Evidence:
             return ""
         for (name, version), held in zip(self.candidate.versions.items(), self.held):
             changes_each_save = held.model or held.has_optimizer or held.is_opaque
-            if changes_each_save and self.previous.get(name) == version:
+            is_replaced = name in self.candidate.elsewhere
+            if changes_each_save and self.previous.get(name) == version and not is_replaced:
                 return name
         return ""
 
@@ -200,6 +206,14 @@ COMPLETENESS_RULES: list[Rule[Evidence, State]] = [
         result=State.DAMAGED,
         reason="The framework did not finish the save.",
         message="it lacks {0.missing_last_file}, which is written last",
+    ),
+    Rule(
+        name="shard-missing",
+        when="One of its shards is on no host's disk",
+        applies=lambda save: save.candidate.missing,
+        result=State.DAMAGED,
+        reason="The script could not load it.",
+        message="no disk has {0.candidate.missing}",
     ),
     Rule(
         name="optimizer-unmatched",

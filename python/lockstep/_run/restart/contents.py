@@ -16,6 +16,7 @@ import pickle
 import re
 import struct
 import zipfile
+import zlib
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO, NamedTuple
@@ -36,8 +37,6 @@ ELEMENT_BYTES = {"Double": 8, "Long": 8, "Float": 4, "Int": 4, "Half": 2, "BFloa
 HEAD_BYTES = 4096
 LARGEST_PARSED_BYTES = 256 << 20
 TRUNCATED = "is truncated"
-# The modification time of a file that copies.py has brought from another host.
-COPY_TIME_NS = 10**18
 
 
 class File(NamedTuple):
@@ -84,13 +83,13 @@ UNKNOWN_FORMAT = Contents(Kind.UNKNOWN, has_tensors=True, is_opaque=True)
 
 def _of_objects(summary: Summary) -> Contents:
     """Returns the contents of a file, given the summary of the objects in it."""
-    parameters = frozenset(filter(PARAMETER.search, summary.tensors))
+    parameters = sorted(set(filter(PARAMETER.search, summary.tensors)))
     is_array = summary.tensors == [""]
     return Contents(
         kind=Kind.ARRAY if is_array else Kind.OBJECTS,
         has_tensors=bool(summary.tensors),
         values=summary.values,
-        model=hash(parameters) if parameters else 0,
+        model=zlib.crc32(ascii(parameters).encode()) if parameters else 0,
         has_optimizer=summary.has_optimizer,
         is_only_optimizer=summary.is_only_optimizer,
         counters=summary.counters,

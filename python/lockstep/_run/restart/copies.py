@@ -1,135 +1,232 @@
-"""Completes a checkpoint on each disk, if the hosts share no file system.
+"""Gives each disk the chosen checkpoint, if the hosts share no file system.
 
-The checkpoint consists of its files on the first disk, and of any further ones, such as shards,
-that its directory has on the others. A missing file is copied to the same path. A file that
-Lockstep has not put there is never replaced: if one differs, that disk gets the whole checkpoint in
-another place. A *copy* is recognised by its modification time, which any write changes.
+A file is copied to its own path, with its time and mode. Only a file that the ledger has as a copy
+is ever replaced or removed. If another file is in the way, the copy goes to the disk's mirror, and
+the script gets that path, or has its reads redirected.
 """
 
 from __future__ import annotations
 
-import contextlib
-import hashlib
+import functools
 import os
+import re
 import shutil
-import socket
-from collections.abc import Iterator
+import time
 from pathlib import Path
 from typing import NamedTuple
 
-from ..._base.group import Group
 from ..._base.library import CHECKPOINT, LockstepError
-from ..disks import BLOCK_BYTES, Disks
-from .contents import COPY_TIME_NS
+from ..disks import Transfer, nearest_directory
+from ..supervision.stop import Stop
+from .arrivals import Arrivals, redirect_reads, remove_copies
+from .comparison import Order, order_of
+from .contents import File, is_log_or_media
+from .layout import shown, without_numbers
+from .offers import GIVEN, Offer, Offers
+from .survey import Files, Listed, whole
 
-COPIES_DIRECTORY = ".copies"  # the other place, in the run directory
+BLOCK_BYTES = 4096  # the least space that a file takes
+REPORT_EVERY_S = 10
+# Only Python opens files of these formats, so their reads can be redirected.
+READ_BY_PYTHON = re.compile(r"\.(pth?|ckpt|tar|bin|pkl|pickle|distcp|metadata|json|txt)$|/[^./]*$")
+NO_ROOM = "free some space there, or keep the checkpoints on a shared file system"
+IN_THE_WAY = "move it away, or pass --checkpoints with {checkpoint} in --on-restart"
 
 
-class Version(NamedTuple):
-    """One file of a checkpoint on one disk."""
+class Plan(NamedTuple):
+    """What one disk does. Its lists have names."""
 
-    keeper: int
-    digest: str
-    mode: int
-    is_copy: bool
-
-
-def _files(directory: Path, names: list[str]) -> dict[str, os.stat_result]:
-    """Returns the files at or below these names, after removing copies that a save has outdated."""
-    paths = [each for name in names for each in (directory / name, *(directory / name).rglob("*"))]
-    files = {str(each.relative_to(directory)): each.stat() for each in paths if each.is_file()}
-    saved_ns = max((each.st_mtime_ns for each in files.values()), default=0)
-    for name, status in list(files.items()):
-        if status.st_mtime_ns == COPY_TIME_NS and status.st_ctime_ns < saved_ns:
-            (directory / name).unlink()
-            del files[name]
-    return files
+    received: list[str] = []
+    mirrored: list[str] = []  # the script reads these files from the mirror
+    problem: tuple[str, str] | None = None  # with its hint
 
 
 class Copies:
-    """Gives all ranks the checkpoint at `path`, with the `companions` in the same directory."""
+    """Copies the files of one launch."""
 
-    def __init__(self, world: Group, path: Path, companions: list[str]) -> None:
-        """Collective."""
-        self.world = world
-        self.path = path
-        self.names = [path.name, *companions]
-        self.disks = Disks(world, path.parent)
+    def __init__(self, offers: Offers, latest: Offer, stop: Stop, is_last: bool = False) -> None:
+        """`is_last` means that the script has ended, and that the hosts with a signal leave."""
+        self.offers, self.latest, self.stop, self.is_last = offers, latest, stop, is_last
+        self.disks = offers.disks
+        self.roots = "", offers.mirror
+        self.stores = offers.stores[offers.index : offers.index + 2]
+        self.own = [
+            {k: v for e in s.saves.values() for k, v in e.files.items()} for s in self.stores
+        ]
+        self.wanted = self._wanted()
+        self.began = self.reported_at = time.monotonic()
 
-    @contextlib.contextmanager
-    def _on_all(self) -> Iterator[None]:
-        """Collective. Raises LockstepError on all ranks if the block raises OSError on any."""
-        failure = ""
+    def _wanted(self) -> Files:
+        """Returns the files that all disks need."""
+        stores, latest = self.offers.stores, self.latest
+        saves = [each for store in stores for each in store.saves.items() if self._belongs(*each)]
+        chosen = dict(sorted(saves[::-1], key=lambda each: each[1].launch.number))
+        if latest.name in stores[latest.store].saves:
+            chosen.pop(latest.name, None)  # the last entry prevails
+            chosen[latest.name] = stores[latest.store].saves[latest.name]
+        return {k: v for each in chosen.items() for k, v in whole(*each, stores).items()}
+
+    def _belongs(self, name: str, save: Listed) -> bool:
+        """Returns whether a save is needed besides the chosen one: as one of its shards, or so that
+        a script that searches by name or by date finds the same on all disks."""
+        offers, latest = self.offers, self.latest
+        if GIVEN in (name, latest.name) or save.launch.number < offers.set_aside_before:
+            return False
+        if not latest.name:
+            return save.matters and not offers.options.on_restart
+        chosen = offers.stores[latest.store].saves.get(latest.name, save)
+        order = order_of(save.counters, chosen.counters)
+        is_of_series = without_numbers(name) == without_numbers(latest.name)
+        is_shard = order == Order.UNKNOWN and save.launch.number == chosen.launch.number
+        if is_of_series and (order == Order.EQUAL or is_shard):
+            return True
+        may_be_found = order == Order.AHEAD or save.modified_ns >= chosen.modified_ns
+        return may_be_found and (save.matters or is_of_series) and not offers.needs_path
+
+    def _has(self, store: int, name: str) -> bool:
+        return name in self.own[store] and self.own[store][name].serves_as(self.wanted[name])
+
+    def _lacks(self, name: str) -> bool:
+        """Returns whether the place needs this file. A host may keep logs of its own in a save."""
+        is_own_log = is_log_or_media(name) and self.offers.path_of(name).exists()
+        return not (self._has(0, name) or (is_own_log and self._is_in_the_way(name)))
+
+    def _is_in_the_way(self, name: str) -> bool:
+        """Returns whether this disk cannot get the file at its own path."""
+        path = self.offers.path_of(name)
+        if not (self.offers.may_write(name) and os.access(nearest_directory(path.parent), os.W_OK)):
+            return True
+        return os.path.lexists(path) and not (
+            path.is_file() and self.offers.ledger.is_copy(File.at(path))
+        )
+
+    def _outdated(self) -> dict[File, Path]:
+        """Returns the copies of earlier saves of the chosen series, each with its save's path."""
+        latest, path_of, found = self.latest, self.offers.path_of, {}
+        for root, store in zip(self.roots, self.stores):
+            for save, listed in store.saves.items():
+                is_of_series = without_numbers(save) == without_numbers(latest.name)
+                for name, each in listed.files.items() if is_of_series else ():
+                    age = each.launch.number, each.modified_ns
+                    is_earlier = age <= (latest.launch.number, latest.time_ns)
+                    is_earlier &= each.launch.run in ("", latest.launch.run)
+                    is_wanted = name in self.wanted and each.serves_as(self.wanted[name])
+                    if each.is_copy and is_earlier and not is_wanted:
+                        file = File(path_of(name, root), each.size, each.modified_ns)
+                        found[file] = path_of(save, root)
+        return found
+
+    def _makes_room(self, names: list[str], root: str) -> bool:
+        """Returns whether the files fit. If they fit only in place of outdated copies, it removes
+        those now, because the chosen checkpoint is whole on the other disks."""
+        if not names:
+            return True
+        place = nearest_directory(self.offers.path_of(names[0], root).parent)
+        lack = sum(self.wanted[e].size + BLOCK_BYTES for e in names) - shutil.disk_usage(place).free
+        device = place.stat().st_dev
+        outdated = {k: v for k, v in self._outdated().items() if k.path.stat().st_dev == device}
+        if 0 < lack <= sum(each.size for each in outdated):
+            remove_copies(outdated)
+            return True
+        return lack <= 0
+
+    def _plan(self) -> Plan:
+        """Decides where this disk gets the files that it lacks."""
+        offers = self.offers
+        lacking = list(filter(self._lacks, self.wanted))
+        mirrored = list(filter(self._is_in_the_way, lacking))
+        direct = sorted({*lacking} - {*mirrored})
+        for name in () if offers.needs_path else mirrored:
+            path = offers.path_of(name)
+            if not (path.is_file() and READ_BY_PYTHON.search(str(path))):
+                return Plan(problem=(f"{shown(path)} differs or cannot be written", IN_THE_WAY))
+        fits = not (mirrored and offers.needs_path) and self._makes_room(direct, "")
+        if offers.needs_path and not fits:
+            direct, mirrored, fits = [], list(self.wanted), True
+        received = [name for name in mirrored if not self._has(1, name)]
+        if not (fits and self._makes_room(received, offers.mirror)):
+            return Plan(problem=(f"no space is left for {self.latest.place or direct}", NO_ROOM))
+        return Plan(direct + received, mirrored)
+
+    def _agree(self, acts: bool) -> list[Plan]:
+        """Collective. Returns the plan of each rank, or raises the first one's problem."""
         try:
-            yield
+            plan = self._plan() if acts else Plan()
         except OSError as error:
-            failure = f"cannot copy {self.path} on {socket.gethostname()}: {error}"
-        if failure := next(filter(None, self.world.allgather_object(failure)), ""):
-            hint = "free some space there, or keep the checkpoints on a shared file system"
-            raise LockstepError(failure, hint, CHECKPOINT)
+            plan = Plan(problem=(str(error), NO_ROOM))
+        plans, directory = self.offers.world.allgather_object(plan), self.offers.directory
+        for host, each in zip(directory.groups.hosts, plans):
+            if each.problem:
+                raise LockstepError(f"on {host}, {each.problem[0]}", each.problem[1], CHECKPOINT)
+            if each.mirrored:
+                directory.note(f"{host} keeps its own files, and has a copy in the run directory")
+        return plans
 
-    def complete(self, elsewhere: Path | None) -> Path:
-        """Collective. Returns this rank's path, which is below `elsewhere` if its disk has another
-        version or cannot be written. Without `elsewhere`, such a disk gets nothing."""
-        disks, directory = self.disks, self.path.parent
-        with self._on_all():
-            files = _files(directory, self.names) if disks.is_keeper else {}
-        if not disks.are_separate:
-            return self.path
-        with self._on_all():
-            own = {name: self._version(directory / name) for name in files}
-        wanted = self._choose(own)
-        same = {name for name in own.keys() & wanted if own[name].digest == wanted[name].digest}
-        outdated, missing = own.keys() - same, wanted.keys() - same
-        is_blocked = any(not own[name].is_copy for name in outdated)
-        is_blocked |= bool(missing) and not os.access(directory, os.W_OK)
-        target = directory
-        if self.world.gather_integers(is_blocked, "the place of a checkpoint")[disks.keeper]:
-            missing, outdated = set(), set()
-            if elsewhere is not None:
-                target, missing = elsewhere / str(disks.keeper), set(wanted)
-                if disks.is_keeper:
-                    shutil.rmtree(target, ignore_errors=True)
-        with self._on_all():
-            for name in outdated:
-                (directory / name).unlink()
-        own_needs = list(missing) if disks.is_keeper else []
-        for name in sorted(set().union(*self.world.allgather_object(own_needs))):
-            self._copy(wanted[name], directory / name, target / name if name in own_needs else None)
-        return target / self.path.name
+    def complete(self) -> Path:
+        """Collective. Returns this rank's path of the checkpoint. Raises LockstepError on all ranks
+        if a disk cannot get it."""
+        offers = self.offers
+        if not self.wanted:
+            return offers.path_of(self.latest.argument)
+        acts = self.disks.is_keeper and not (self.is_last and self.stop.is_signalled())
+        plans = self._agree(acts)
+        if any(each.received for each in plans):
+            self._transfer(plans)
+        remove_copies(self._outdated() if acts else {})
+        mirrored = plans[self.disks.keeper].mirrored
+        if mirrored and not offers.needs_path:
+            redirect_reads({offers.path_of(e): offers.path_of(e, offers.mirror) for e in mirrored})
+        root = offers.mirror if mirrored and offers.needs_path else ""
+        return offers.path_of(self.latest.argument, root)
 
-    def _version(self, path: Path) -> Version:
-        digest, status = hashlib.sha256(), path.stat()
-        with path.open("rb") as file:
-            while block := file.read(BLOCK_BYTES):
-                digest.update(block)
-        is_copy = status.st_mtime_ns == COPY_TIME_NS
-        return Version(self.disks.rank, digest.hexdigest(), status.st_mode, is_copy)
+    def _source(self, name: str) -> Path:
+        """Returns the path of a file to send. Only what this host has listed can be read."""
+        for root, own in zip(self.roots, self.own):
+            if own.get(name) == self.wanted[name]:
+                return self.offers.path_of(name, root)
+        return Path(os.devnull)
 
-    def _choose(self, own: dict[str, Version]) -> dict[str, Version]:
-        """Collective. Returns the version of each file on the first disk that has saved it, or else
-        a copy on the first disk, whose original may have left with its host."""
-        wanted = {}
-        listings = self.world.allgather_object({name: tuple(each) for name, each in own.items()})
-        for name, fields in (item for listing in reversed(listings) for item in listing.items()):
-            if Path(name).parts[0] not in self.names or ".." in Path(name).parts:
-                raise LockstepError(f"{name} is not a file of {self.path}", status=CHECKPOINT)
-            version = Version._make(fields)
-            if not version.is_copy or (version.keeper == 0 and name not in wanted):
-                wanted[name] = version
-        return wanted
+    def _send(self, plans: list[Plan], arrivals: Arrivals) -> str:
+        """Collective. Fills the temporary files, and returns the first failure of any rank."""
+        disks, transfers, needs = self.disks, [], [set(each.received) for each in plans]
+        for name, version in self.wanted.items():
+            if to := [e for e in disks.keepers if name in needs[e] and e != version.keeper]:
+                is_own = version.keeper == disks.rank
+                path = self._source(name) if is_own else arrivals.partial_of(name)
+                transfers.append(Transfer(version.keeper, to, version.size, path))
+        total = sum(each.size for each in transfers)
+        self._report(f"copying {len(transfers)} file(s) with {total / 1e6:.1f} MB between hosts")
+        return disks.copy(transfers, functools.partial(self._report_progress, total))
 
-    def _copy(self, version: Version, source: Path, destination: Path | None) -> None:
-        """Collective. Copies one file, which appears whole or not at all."""
-        partial = destination.with_name(".lockstep-copy") if destination else None
-        with self._on_all():
-            if partial:
-                partial.parent.mkdir(parents=True, exist_ok=True)
-                partial.unlink(missing_ok=True)
-                partial.touch(version.mode & 0o666 | 0o600)
-        with self._on_all():
-            self.disks.copy(version.keeper, source, partial)
-        with self._on_all():
-            if partial and destination:
-                os.utime(partial, ns=(COPY_TIME_NS, COPY_TIME_NS))
-                partial.rename(destination)
+    def _transfer(self, plans: list[Plan]) -> None:
+        """Collective. Makes the copies, which get their names once all of them are whole."""
+        offers, plan, failure = self.offers, plans[self.disks.rank], ""
+        mirrored, arrivals = set(plan.mirrored), Arrivals(offers.ledger, offers.file)
+        with self.stop.interruptible(arrivals.discard, self.began if self.is_last else 0):
+            try:
+                for name in plan.received:
+                    target = offers.path_of(name, offers.mirror if name in mirrored else "")
+                    partial = arrivals.add(name, target, self.wanted[name])
+                    if self.wanted[name].keeper == self.disks.rank:
+                        shutil.copyfile(self._source(name), partial)
+            except OSError as error:
+                failure = str(error)
+            common = self._send(plans, arrivals)
+        try:
+            if plan.received and not (failure or common):
+                arrivals.publish()
+        except OSError as error:
+            failure = str(error)
+        arrivals.discard()
+        if failure := self.disks.first_failure(failure) or common:
+            raise LockstepError(f"cannot copy the checkpoint: {failure}", NO_ROOM, CHECKPOINT)
+        self._report(f"copied the checkpoint in {time.monotonic() - self.began:.1f} s")
+
+    def _report(self, text: str) -> None:
+        if self.offers.directory.has_terminal:
+            self.offers.directory.print(text)
+
+    def _report_progress(self, total: int, done: int) -> None:
+        if time.monotonic() > self.reported_at + REPORT_EVERY_S:
+            self.reported_at = time.monotonic()
+            self._report(f"copying the checkpoint: {done / 1e6:.0f} of {total / 1e6:.0f} MB")

@@ -8,7 +8,7 @@ other case the finder refuses to choose. docs/reference/checkpoint-rules.md list
 from __future__ import annotations
 
 import collections
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -171,6 +171,8 @@ class Finder:
         self.place = place
         self.record = record
         self.is_named = is_named
+        # This adds what the disks of other hosts show about a candidate, or hides it.
+        self.adjust: Callable[[Candidate], Candidate | None] = lambda candidate: candidate
 
     def candidates(self) -> list[Candidate]:
         """Returns the candidates in the place and in the record, before any rule is applied."""
@@ -186,7 +188,7 @@ class Finder:
                     path: each for path, each in found.items() if not path.is_relative_to(save.path)
                 }
                 found[declared.path] = declared
-        return list(found.values())
+        return list(filter(None, map(self.adjust, found.values())))
 
     def unmatched(self) -> list[Candidate]:
         """Returns the candidates that a mistake in --checkpoints could have hidden."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import fnmatch
 import functools
 import glob
 import math
@@ -20,7 +21,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from . import contents
-from .contents import COPY_TIME_NS, STATE_SUFFIX, File, Kind
+from .contents import STATE_SUFFIX, File, Kind
 from .listing import SKIPPED_DIRECTORIES, Listing, is_aside
 
 STEP_WORD = r"(?:checkpoint|ckpt|step|epoch|iter(?:ation)?)"
@@ -84,6 +85,8 @@ class Candidate:
     is_temporary: bool = False
     is_linked: bool = False  # behind a link to a directory that is not named as one for checkpoints
     is_aside: bool = False  # in a side directory; see listing.py
+    elsewhere: tuple[str, ...] = ()  # the files that the disks of other hosts contribute
+    missing: str = ""  # describes a shard that no disk has
 
     @property
     def is_directory(self) -> bool:
@@ -151,11 +154,6 @@ class Candidate:
         return sorted(last | nested)
 
 
-def _saved_here(files: list[File]) -> tuple[File, ...]:
-    """Returns the files without the shards of other hosts, which the next save would lack."""
-    return tuple([each for each in files if each.modified_ns != COPY_TIME_NS] or files)
-
-
 def candidate_at(path: Path, is_declared: bool = False) -> Candidate | None:
     """Returns a file, or a directory with all its files, as a candidate. Without files, returns
     None."""
@@ -163,7 +161,7 @@ def candidate_at(path: Path, is_declared: bool = False) -> Candidate | None:
         files = Listing(path).files if path.is_dir() else [File.at(path)]
     except OSError:
         return None
-    return Candidate(path, _saved_here(files), is_declared) if files else None
+    return Candidate(path, tuple(files), is_declared) if files else None
 
 
 def is_one_save(directory: Path, files: list[File]) -> bool | None:
@@ -328,7 +326,7 @@ def _grouped(root: Path, files: list[File]) -> Iterator[Candidate]:
         yield Candidate(together[0].path, together)
     for owner, inside in owned.items():
         assert owner is not None
-        yield Candidate(owner, _saved_here(inside))
+        yield Candidate(owner, tuple(inside))
 
 
 class Place:
@@ -342,12 +340,12 @@ class Place:
         fixed = Path(text)
         while glob.has_magic(str(fixed)):
             fixed = fixed.parent
-        self._fixed = fixed.absolute()
+        self.base = fixed.absolute()  # unlike `directory`, it does not depend on what exists
 
     @property
     def has_wildcards(self) -> bool:
         """Returns whether the text has wildcards, and is not an existing path such as `run[1]`."""
-        return self._fixed != self.path and not os.path.exists(self.path)
+        return self.base != self.path and not os.path.exists(self.path)
 
     @property
     def is_pattern(self) -> bool:
@@ -358,8 +356,15 @@ class Place:
     def directory(self) -> Path:
         """Returns the directory below which all candidates are."""
         if self.has_wildcards:
-            return self._fixed
+            return self.base
         return self.path.parent if os.path.isfile(self.path) else self.path
+
+    def covers(self, path: Path) -> bool:
+        """Returns whether a checkpoint of this place could have a file at this normalised path."""
+        if COMPANION.match(path.name) and path.parent == Path(os.path.abspath(self.path)).parent:
+            return True
+        patterns = os.path.abspath(self.pattern).replace("**/", "*"), glob.escape(str(self.path))
+        return any(fnmatch.filter(map(str, [path, *path.parents]), each) for each in patterns)
 
     def skips(self, path: Path) -> bool:
         """Returns whether the path is in a directory of this place that is never searched."""

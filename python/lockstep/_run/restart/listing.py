@@ -14,16 +14,19 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from ..._base.run_files import CODE_DIRECTORY
+from ..._base.run_files import CODE_DIRECTORY, COPIES_DIRECTORY
 from ..._base.user_code import SITE_DIRECTORIES
 from .contents import STATE_SUFFIX, File, is_log_or_media
 
+PARTIAL_COPIES = ".lockstep-copy"  # see copies.py
 SKIPPED_DIRECTORIES = {
     ".git",
     ".cache",
     "__pycache__",
     "lost+found",
     CODE_DIRECTORY,
+    COPIES_DIRECTORY,
+    PARTIAL_COPIES,
     *SITE_DIRECTORIES,
 }
 TRACKERS = {"wandb", "mlruns"}

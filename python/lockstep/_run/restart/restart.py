@@ -8,55 +8,41 @@ from __future__ import annotations
 
 import os
 import shlex
-import socket
 from collections import deque
 from pathlib import Path
 
 from torch.optim import Optimizer
 
-from ..._base import stop
+from ..._base import job
+from ..._base import stop as stop_requests
 from ..._base.library import CHECKPOINT, LockstepError
 from ..._base.swallowed import swallowed
-from ..distributed.groups import Groups
 from ..observers import Observer, Observers
 from ..options import Options
 from ..run_directory import RunDirectory
-from .comparison import Order, order_of
-from .contents import File
-from .copies import COPIES_DIRECTORY, Copies
+from ..supervision.stop import Stop
+from .copies import Copies
 from .finder import Finder
-from .layout import Candidate, Place, shown
-from .origin import FOR_A_NEW_EXPERIMENT, origin_warnings
-from .record import Record, Save, records_beside
+from .layout import Place
+from .offers import Offers
+from .origin import FOR_A_NEW_EXPERIMENT
+from .record import Record, Save
 from .recorder import Recorder
 from .repeats import Repeats
-from .resumption import apply_start_from, resume_path
 from .saves import Saves
 
 
-def _record_start_from(record: Record, run: Path) -> None:
-    """Stores that --start-from was applied, or raises LockstepError.
-
-    Without this record, the next launch would set the new checkpoints aside too.
-    """
-    try:
-        record.write(run)
-    except OSError as error:
-        problem = f"cannot record in {run} that --start-from was applied: {error.strerror}"
-        hint = "free some space, or choose another directory with --run-dir"
-        raise LockstepError(problem, hint, CHECKPOINT) from None
-
-
 class Restart(Observer):
-    """The command line of this launch, and what it leaves for the next one. Only rank 0 looks at
-    the files."""
+    """The command line of this launch, and what it leaves for the next one. Only rank 0 records
+    the saves."""
 
     def __init__(
-        self, options: Options, groups: Groups, directory: RunDirectory, observers: Observers
+        self, options: Options, directory: RunDirectory, observers: Observers, stop: Stop
     ) -> None:
         """Collective. Ends the job if a checkpoint may exist, but none can be chosen."""
         self.options = options
-        self.world = groups.world
+        self.world = directory.groups.world
+        self.stop = stop
         self.directory = directory
         self.place = Place(options.checkpoints or directory.path)
         self.saves = Saves(self.place, options, observers, directory.print)
@@ -66,131 +52,64 @@ class Restart(Observer):
         self.first_progress = 0  # Record.progress before the script starts
         # The path and the size in bytes of the latest save, which another thread takes from here.
         self.new_saves: deque[tuple[str, int]] = deque(maxlen=1)
-        # Rank 0 chooses for all ranks, because other nodes may have cached an older listing.
-        chosen = self.world.broadcast_object(self._begin() if directory.rank == 0 else [])
-        if isinstance(chosen, LockstepError):
-            directory.refuse(chosen)
         try:
-            self.added = self._arguments_for(*chosen) if chosen else []
+            record, self.added = self._begin()
         except LockstepError as error:
             if error.status != CHECKPOINT:
                 raise
             directory.refuse(error)
-        if (options.on_restart or options.checkpoints) and directory.disks.are_separate:
-            self._warn_of_later_checkpoints()
         self.command = options.command + self.added
         if directory.rank == 0:
+            finder = Finder(self.place, record, is_named=bool(options.checkpoints))
+            self.recorder = Recorder(finder, self.saves, Path(directory.path))
+            self.recorder.begin()
+            self.first_progress = record.progress
             self.repeats = Repeats(
                 Path(directory.path), options.command, self.saves, self._how_to_resume()
             )
-            if self.recorder is not None and self.repeats.previous is not None:
+            if self.repeats.previous is not None:
                 self.recorder.reading = self.repeats.reads.paused
 
-    def _begin(self) -> list[str] | LockstepError:
-        """Chooses the checkpoint and starts the recorder, on rank 0.
-
-        Returns the result of _choose(), or the error that all ranks must report.
-        """
-        options, run = self.options, Path(self.directory.path)
-        try:
-            finder = Finder(self.place, Record.read(run), is_named=bool(options.checkpoints))
-            chosen = self._choose(finder, run) if options.on_restart else self._latest(finder)
-        except LockstepError as error:
-            return error
-        self.recorder = Recorder(finder, self.saves, run)
-        self.recorder.begin()
-        self.first_progress = finder.record.progress
-        return chosen
-
-    def _choose(self, finder: Finder, run: Path) -> list[str]:
-        """Returns the path of the checkpoint and the names of its companions, or nothing if the
-        script starts afresh. A path is relative if the user's was, because hosts may differ in it.
-
-        Raises LockstepError if a checkpoint may exist, but none can be chosen.
-        """
-        options, record = self.options, finder.record
-        if record.launch == 0:
-            for _, other in records_beside(run):
-                record.nonfinite.update(other.nonfinite)
-        applies_start_from = apply_start_from(finder, options.start_from)
-        if options.start_from and not applies_start_from:
-            option = f"--start-from {options.start_from}"
-            self.directory.note(f"an earlier launch of this run has applied {option}")
-
-        files: list[File] = []
-
-        def warnings_about(checkpoint: Candidate) -> list[str]:
-            files.extend([*checkpoint.files, *checkpoint.optimizer_files])
-            return origin_warnings(checkpoint, options.command, record, records_beside(run))
-
-        needs_path = any("{checkpoint}" in each for each in options.on_restart)
-        path, lines = resume_path(finder, needs_path, warnings_about)
-        if applies_start_from:
-            _record_start_from(record, run)
-        if path is not None:
-            text = shlex.join(self._arguments(path))
-            lines.append(f"found the checkpoint {path}; adding {text} to the script's arguments")
-        for line in lines:
+    def _begin(self) -> tuple[Record, list[str]]:
+        """Collective. Brings the latest checkpoint to all disks, and returns the record of saves
+        and the arguments to add. Raises LockstepError on all ranks if none can be chosen."""
+        offers = Offers(self.options, self.directory, self.place)
+        latest = offers.latest()
+        offers.begin_launch(latest)
+        for line in latest.lines:
             self.directory.note(line)
-        if path is None:
-            return []
-        return self._names(path, files)
-
-    def _latest(self, finder: Finder) -> list[str]:
-        """Like _choose(), for a script that finds its checkpoint itself, but on separate disks."""
-        is_needed = self.options.checkpoints and self.directory.disks.are_separate
-        chosen = finder.choose(needs_path=False).chosen if is_needed else None
-        if chosen is None:
-            return []
-        latest = chosen.candidate
-        return self._names(latest.path, [*latest.files, *latest.optimizer_files])
-
-    def _names(self, path: Path, files: list[File]) -> list[str]:
-        is_relative = self.options.checkpoints and not os.path.isabs(self.options.checkpoints)
-        companions = [each.path.name for each in files if each.path.parent == path.parent]
-        return [shown(path) if is_relative else str(path), *companions]
+        if latest.name and self.options.on_restart:
+            path = offers.path_of(latest.argument)
+            text = shlex.join(self._arguments(path))
+            self.directory.note(
+                f"found the checkpoint {path}; adding {text} to the script's arguments"
+            )
+        path = Copies(offers, latest, self.stop).complete()
+        return offers.record, self._arguments(path) if latest.name else []
 
     def _arguments(self, path: Path) -> list[str]:
         return [each.replace("{checkpoint}", str(path)) for each in self.options.on_restart]
 
-    def _arguments_for(self, checkpoint: str, *companions: str) -> list[str]:
-        """Collective. Brings the checkpoint to all disks, and returns the arguments to add."""
-        path = Path(checkpoint).absolute()
-        copies = Copies(self.world, path, list(companions))
-        if not self.options.on_restart:  # a host may keep a version of its own on purpose
-            copies.complete(None)
-            return []
-        own = copies.complete(Path(self.directory.path, COPIES_DIRECTORY))
-        host = socket.gethostname() if own != path else ""
-        hosts = sorted(set(filter(None, self.world.allgather_object(host))))
-        problem = f"{checkpoint} differs or cannot be written on {', '.join(hosts)}"
-        if hosts and self._arguments(path) == self.options.on_restart:
-            hint = "rename it there, or pass {checkpoint} in --on-restart"
-            raise LockstepError(problem, hint, CHECKPOINT)
-        if hosts:
-            self.directory.note(
-                f"warning: {problem}; it stays as it is, and the script gets a copy of rank 0's"
-            )
-        return self._arguments(own)
-
-    def _warn_of_later_checkpoints(self) -> None:
-        """Collective. Reports a checkpoint on another disk that is ahead of rank 0's, as after a
-        change in the order of the hosts. It may as well belong to another run."""
-        newest = self.recorder.newest if self.recorder else None
-        counters = self.world.broadcast_object(dict(newest.counters) if newest else None)
-        searches = self.directory.disks.is_keeper and self.directory.rank > 0
-        own = Finder(self.place, Record()).choose(needs_path=False).chosen if searches else None
-        if own and (counters is None or order_of(own.counters, counters) == Order.AHEAD):
-            self.directory.print(
-                f"warning: {socket.gethostname()} has the checkpoint {shown(own.candidate.path)}, "
-                "which is ahead of the first host's; to resume from it, give that host rank 0"
-            )
+    def hand_over(self, reason: str) -> None:
+        """Collective, after the script. If a host leaves an elastic job, copies the latest
+        checkpoint to those that stay."""
+        if not (job.hosts and job.hosts.is_elastic and reason == "SIGTERM"):
+            return
+        if self.recorder is not None:
+            self.recorder.end(True)
+        try:
+            offers = Offers(self.options, self.directory, self.place)
+            Copies(offers, offers.latest(), self.stop, is_last=True).complete()
+        except LockstepError as error:
+            if error.status != CHECKPOINT:
+                raise
+            self.directory.note(f"warning: the latest checkpoint was not copied: {error.message}")
 
     def install(self) -> None:
         """Begins to observe the script's calls of torch.save() and lockstep.saved()."""
         self.saves.install()
         if self.recorder is not None:
-            stop.on_saved = self._declare
+            stop_requests.on_saved = self._declare
 
     def _declare(self, path: Path) -> None:
         """Implements lockstep.saved(): records the path, or warns if it is not complete."""

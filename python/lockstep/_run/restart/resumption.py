@@ -110,13 +110,14 @@ def resume_path(
     finder: Finder,
     needs_path: bool,
     warnings_about: Callable[[Candidate], list[str]] = lambda checkpoint: [],
+    choice: Choice | None = None,
 ) -> tuple[Path | None, list[str]]:
     """Returns the path to resume from, or None to start afresh, and lines for the log.
 
     Raises LockstepError if a checkpoint may exist, but none can be chosen.
     """
     record = finder.record
-    choice = finder.choose(needs_path)
+    choice = choice or finder.choose(needs_path)
     situation = Situation(choice, record, finder.place)
     rule = decide(START_RULES, situation)
     if rule.result == Beginning.ERROR:

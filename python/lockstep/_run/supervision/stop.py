@@ -12,14 +12,16 @@ steps.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NoReturn
 
+from ..._base import job
 from ..._base.relaxed.registry import rules
 from ..._base.stop import SIGNALS, STOP_FILE_VARIABLE, StopFile
 from ..distributed.groups import NO_DEADLINE, Groups, sum_counts
@@ -31,6 +33,7 @@ from .handlers import Handlers
 # After SIGTERM, the job waits this long for a step. By default, Slurm kills it after 30 s.
 TERMINATE_WITHIN_S = 20
 LONGEST_TIMER_S = 10
+LOOK_EVERY_S = 0.5  # for a signal during a copy
 
 
 class Stop:
@@ -76,10 +79,15 @@ class Stop:
         # Staged data must be removed before a stop aborts a job that has made no step.
         self.is_staged = is_staged
         self.some_blocked = False  # a rank has been in one call for seconds
+        if job.hosts is not None:
+            job.hosts.lifeline.stop_signal = lambda: self.latest_signal()[1]
 
     def _signal(self) -> int:
         """Returns the stop signal that this rank has received, or 0."""
         return max(self.handlers.received(), default=0) or self.file.requested
+
+    def is_signalled(self) -> bool:
+        return self._signal() > 0
 
     def _name(self) -> str:
         return signal.Signals(self.requested or self._signal() or signal.SIGTERM).name
@@ -134,6 +142,32 @@ class Stop:
         if self.requested and not (ended or self.polled or self.reason):
             self._stop_without_step()
         return [count, *counts]
+
+    @contextlib.contextmanager
+    def interruptible(self, clean_up: Callable[[], None], since: float = 0) -> Iterator[None]:
+        """Collective, while exchange() is not being called. Ends the job after `clean_up` if any
+        rank gets a stop signal in this context, or has got one after the monotonic time `since`."""
+        has_ended = threading.Event()
+
+        def watch() -> None:
+            while True:
+                arrived_at, latest = self.latest_signal()
+                number = max(signal.sigpending() & {*SIGNALS, signal.SIGINT}, default=0)
+                number = latest if arrived_at > since else number
+                own = -1 if has_ended.wait(LOOK_EVERY_S) else number
+                highest = max(self.groups.control.gather_integers(own, "the wait for a copy"))
+                if highest < 0:
+                    return
+                if highest > 0:
+                    clean_up()
+                    self.groups.control.gather_integers(0, "the end of the clean-up")
+                    self.abort(signal.Signals(highest).name)
+
+        watcher = threading.Thread(target=watch, name="lockstep copy", daemon=True)
+        watcher.start()
+        yield
+        has_ended.set()
+        watcher.join()
 
     def _clean_up_and_abort(self) -> None:
         """Collective. Cleans up and ends the job, while the script can neither step nor fail."""
