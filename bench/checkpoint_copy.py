@@ -34,7 +34,11 @@ def main(program: str, ranks: str = "1") -> None:
         before, times = received_bytes(), []
         first, second = (
             subprocess.Popen(
-                ["on", f"n{node + 1}", f"cd {root}/{node} && {run} --node-rank {node} ../script.py"],
+                [
+                    "on",
+                    f"n{node + 1}",
+                    f"cd {root}/{node} && {run} --node-rank {node} ../script.py",
+                ],
                 stderr=subprocess.PIPE if node == 0 else None,
                 text=True,
             )

@@ -76,7 +76,7 @@ add_test(NAME cluster.hosts_faults COMMAND ${CMAKE_COMMAND} -E env LOCKSTEP_DRAW
 set_tests_properties(cluster.hosts cluster.hosts_faults PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 1800 RUN_SERIAL TRUE)
 # Drawn histories of hosts with separate disks. ./test.sh runs the first test, because its name does not begin with "cluster".
 set(histories ${slow_link} --hosts 3 --mbit 0 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/histories.py $<TARGET_FILE:lockstep>)
-add_test(NAME hosts.histories COMMAND ${histories} 0-2)
+add_test(NAME hosts.histories COMMAND ${histories} 1-3)
 add_test(NAME cluster.histories COMMAND ${histories} 0-59)
 set_tests_properties(hosts.histories cluster.histories PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 3600 PROCESSORS 2)
 # A slow link that `lockstep scale` names as the cause.

@@ -18,7 +18,7 @@ from ..._base.run_files import CODE_DIRECTORY, COPIES_DIRECTORY
 from ..._base.user_code import SITE_DIRECTORIES
 from .contents import STATE_SUFFIX, File, is_log_or_media
 
-PARTIAL_COPIES = ".lockstep-copy"  # see copies.py
+PARTIAL_COPIES = ".lockstep-copy"  # see arrivals.py
 SKIPPED_DIRECTORIES = {
     ".git",
     ".cache",
