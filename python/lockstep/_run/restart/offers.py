@@ -180,6 +180,10 @@ class Offers:
         path = choice.path
 
         def warnings_about(checkpoint: Candidate) -> list[str]:
+            run = self.ledger.launch_of(checkpoint.files[0]).run
+            is_of_run = self.stores[store].saves and run and run == self.last_run
+            if is_of_run and record.command in ([], options.command):
+                return []  # another host may have recorded the save
             return origin_warnings(checkpoint, options.command, record, records_beside(self.run))
 
         try:
