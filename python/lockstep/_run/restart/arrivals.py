@@ -48,7 +48,8 @@ class Arrivals:
 
     def publish(self) -> None:
         """Records the copies, and gives them their names, times and modes. Raises OSError."""
-        ledger, times = self.ledger, {}
+        ledger = self.ledger
+        times: dict[Path, int] = {}  # of the directories, by which a script may choose
         ledger.copies = {
             k: v for k, v in ledger.copies.items() if os.path.exists(k.split(" ", 2)[2])
         }

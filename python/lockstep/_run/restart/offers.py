@@ -121,7 +121,8 @@ class Offers:
         if self.resumes and (self.disks.are_separate or any(each.disks > 1 for each in launches)):
             for candidate in self._finder(root).candidates():
                 store.add(self.name_of(candidate.path, root), candidate, self.ledger, keeper)
-            if given := self.given and candidate_at(self.path_of(GIVEN, root), is_declared=True):
+            given = self.given and candidate_at(self.path_of(GIVEN, root), is_declared=True)
+            if given:
                 store.add(GIVEN, given, self.ledger, keeper)
         return store
 
