@@ -214,6 +214,23 @@ def test_copies_of_release_0_8_resume_and_are_replaced(scripts):
     assert os.listdir(old.parent) == ["step-2"]
 
 
+def test_overwritten_shards_are_never_mixed_with_outdated_copies(scripts):
+    shards = """
+    done = torch.load(f"{sys.argv[1]}/rank-{rank}.pt")["step"] if sys.argv[1:] else 0
+    print(f"begins at step {done}.")
+    step()
+    os.makedirs("ckpt/last", exist_ok=True)
+    state = dict(model=net.state_dict(), optimizer=optimizer.state_dict(), step=done + 1)
+    torch.save(state, f"ckpt/last/rank-{rank}.pt")
+    """
+    scripts.write(DDP_SCRIPT, shards)
+    command = "--run-dir=run", "--checkpoints=ckpt/la[s]t", RESUMING[1], "../train.py"
+    for done, disks in enumerate(["ab", "ab", "ba", "ab"]):
+        assert on_disks(scripts, disks, *command).count(f"begins at step {done}.") == 2
+    # The first disk has its shard of step 4, and both of step 3 in its run directory.
+    assert on_disks(scripts, "ac", *command).count("begins at step 3.") == 2
+
+
 @pytest.mark.parametrize("disks", ["aaab", "abb", "abc"])
 def test_groups_are_hosts_and_count_by_their_ranks(scripts, disks):
     """With period 1 and plain SGD, the rule is DDP, unless it weights the groups wrongly."""
