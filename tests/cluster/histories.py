@@ -175,6 +175,9 @@ def history(seed, program, everyone):
         except (AssertionError, OSError) as error:
             raise AssertionError(f"a file is wrong: {error}\n{context}") from None
         begun = [re.findall(r"begins at step (\d+)\.", each) for each in logs]
+        if form in ("shards", "dcp") and start == 0 and event != "full" and not all(begun):
+            assert set(codes) in ({6}, {2}) and "wrote" not in "".join(logs), context
+            return form, len(hosts), events, None
         assert all(each in ([], [str(start)]) for each in begun), context
         if set(codes) == {0}:
             return form, len(hosts), events, set(re.findall(r"with (\w{64})", "".join(logs)))
@@ -184,9 +187,7 @@ def history(seed, program, everyone):
                 (host.disk / "ballast").unlink(missing_ok=True)
             event = "freed"
             continue
-        if not all(begun):
-            assert form in ("shards", "dcp") and start == 0, context
-            return form, len(hosts), events, None
+        assert all(begun), context
         assert kind != "pause" and set(codes) <= ({75} if kind == "SIGTERM" else {4, 137}), context
         assert kind != "none", context
         hosts, event = change_hosts(draw, hosts, everyone)

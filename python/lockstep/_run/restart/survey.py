@@ -122,7 +122,8 @@ def whole(name: str, own: Listed, stores: list[Store]) -> Files:
 
 
 def sharded_kinds(stores: list[Store]) -> set[str]:
-    """Returns the kinds of files of which different writers have put different ones in one save."""
+    """Returns the kinds of files of which different writers have put different ones in one save,
+    and those that a disk other than the first has written under the number of a rank."""
     written: dict[tuple[str, str], dict[Launch, set[str]]] = collections.defaultdict(dict)
     for name, listed in (each for store in stores for each in store.saves.items()):
         for path in filter(STATE_SUFFIX.search, listed.files):
@@ -132,6 +133,7 @@ def sharded_kinds(stores: list[Store]) -> set[str]:
         kind
         for (_, kind), writers in written.items()
         if any(a.isdisjoint(b) for a, b in itertools.combinations(writers.values(), 2))
+        or (re.search("rank|shard", Path(kind).name) and any(each.keeper for each in writers))
     }
 
 
