@@ -92,11 +92,12 @@ def _version(name: str, file: File, ledger: Ledger, keeper: int) -> Version:
     # torch.distributed.checkpoint pickles the names of its shards into this file.
     index = file.path.read_text("latin-1") if file.path.name == ".metadata" else ""
     shards = sorted(set(re.findall(r"__\d+_\d+\.distcp", index)))
-    origin = file.path.stat().st_mode, ledger.launch_of(file), ledger.is_copy(file)
+    status = file.size, file.modified_ns, file.path.stat().st_mode
+    origin = ledger.launch_of(file), ledger.is_copy(file)
     folders = [
         (each.st_mode, each.st_mtime_ns) for each in map(os.stat, folders_of(name, file.path))
     ]
-    return Version(keeper, *file[1:], *origin, held.counters, bool(held.damage), shards, folders)
+    return Version(keeper, *status, *origin, held.counters, bool(held.damage), shards, folders)
 
 
 def _is_better(version: Version, known: Version) -> bool:
