@@ -155,6 +155,7 @@ def test_auto_keeps_small_gradients_beside_large_ones(scripts, route):
         assert "keeps all bits for '0.weight'" in scripts.log
         assert audit["flagged"]["0.weight"] == "none" and audit["lost_weights"]["0.weight"] > 0.2
     else:
+        assert "keeps 4 bits for" in scripts.log, "two bits would cost accuracy"
         assert not audit["flagged"] and audit["error_shares"]["0.weight"] < 0.2
 
 

@@ -12,6 +12,8 @@ from test_run_sharding import FSDP, SINGLE_RANK_NODES, distance, train
 AUTO = "compress.name=auto"
 SLOW = [AUTO, "debug.link=0.5Mbit,50us"]  # an exact step of DDP_SCRIPT waits for 0.8 s
 DECIDED = 52  # steps: 8 fill the mean squares, and the audit takes 18 to allow int2
+# The gradients of these small batches are too noisy for two bits.
+ALLOWS_TWO_BITS = "from lockstep._base.audit import limits; limits.TWO_BIT_SHARE = 0.3"
 OWN_LOOP = (
     DDP_SCRIPT.replace("DDP(net)", "net")
     + """
@@ -58,7 +60,7 @@ def selected(log):
     ids=["ddp", "own_loop", "rule", "own_loop_with_rule"],
 )
 def test_slow_link_gets_the_coarsest_level_that_is_allowed(scripts, script, settings):
-    scripts.write(script, TRAIN, "assert losses[-1] < losses[0]")
+    scripts.write(ALLOWS_TWO_BITS, script, TRAIN, "assert losses[-1] < losses[0]")
     scripts.run(*overrides(SLOW + settings), "train.py", 12 if settings else DECIDED, ranks=2)
     levels = ["int4"] if settings else ["int4", "int2"]
     assert selected(scripts.log) == levels and not scripts.warnings()
@@ -142,7 +144,7 @@ def test_all_ranks_of_a_model_decide_together(scripts, is_sharded):
     "settings, coarsest", [([], "int4"), (SINGLE_RANK_NODES, "int2")], ids=["sharded", "replicas"]
 )
 def test_compresses_fsdp_on_a_slow_link(scripts, settings, coarsest):
-    scripts.write(FSDP.replace("else 8", "else 32"))
+    scripts.write(ALLOWS_TWO_BITS, FSDP.replace("else 8", f"else {DECIDED}"))
     exact = train(scripts, [], ranks=2)
     weights = train(scripts, [*settings, AUTO, "debug.link=2Mbit,50us"], ranks=2)
     assert selected(scripts.log)[-1] == coarsest and not scripts.warnings()

@@ -13,6 +13,7 @@ from conftest import PROGRAM, launch
 from harness import overrides
 from scripted import DDP_SCRIPT
 from test_run_audit import AS_ON_GPUS, CLIMBS, needs_fsdp
+from test_run_auto import ALLOWS_TWO_BITS
 
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
 from lockstep._base.audit.optimizers import kinds_of  # noqa: E402
@@ -150,7 +151,7 @@ def test_the_format_with_feedback_moves_zeros_and_says_so(scripts):
 
 @pytest.mark.parametrize("route, patch", ALL_ROUTES[:3], ids=IDS[:3])
 def test_one_small_row_learns_through_all_changes_of_level(scripts, route, patch):
-    scripts.write(patch, CLIMBS, ROUTES, SMALL_ROW)
+    scripts.write(patch, ALLOWS_TWO_BITS, CLIMBS, ROUTES, SMALL_ROW)
     scripts.run("--set=compress.name=auto", "train.py", route, ranks=2)
     levels = scripts.read("summary.json")["compression_levels"]
     assert [name for _, name in levels][-3:] == ["int8", "int4", "int2"]
