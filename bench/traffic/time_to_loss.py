@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the time to torchrun's loss on links of four speeds, for PyTorch's methods and for
+"""Measures the time to torchrun's loss on links of three speeds, for PyTorch's methods and for
 `lockstep run`. It prints the tables of "Time to a loss" in docs/benchmarks/communication.md, and
 draws time-to-loss.svg.
 
@@ -27,19 +27,18 @@ from typing import Any
 import matplotlib.pyplot as plt
 from launchers import HERE, SLOW_LINK, launch_command
 
-STEPS, EVERY, FIRST_EVALUATION = 500, 25, 325
+STEPS, EVERY, FIRST_EVALUATION = 400, 25, 275
 TOLERANCE = 0.02  # nats above torchrun's final loss
-RATIOS = 0.1, 1, 6, 20  # R: the time of an fp32 all-reduce, divided by the compute time
+RATIOS = 1, 6, 20  # R: the time of an fp32 all-reduce, divided by the compute time
 AUTO = "compress.name=auto"
 # A method takes the first of its settings that reaches the loss. Those with "=" are Lockstep's, and
 # the others are for observed.py.
 METHODS = {
     "torchrun": ["none"],
     "bf16 hook": ["bf16"],
-    "PowerSGD hook": ["powersgd:4", "powersgd:8", "powersgd:15"],  # from 16 on, it sends all
-    "post-local SGD": ["post_local_sgd:8", "post_local_sgd:4", "post_local_sgd:2"],
+    "PowerSGD hook": ["powersgd:8", "powersgd:15"],  # from 16 on, it sends all
+    "post-local SGD": ["post_local_sgd:4", "post_local_sgd:2"],
     "Lockstep, auto": [AUTO],
-    "Lockstep, across_sites": ["preset=across_sites"],
 }
 Run = dict[str, Any]  # what script.py prints
 
@@ -121,9 +120,9 @@ def draw(times: dict[str, dict[int, list[float]]], file: Path) -> None:
     """Draws the median speed-up over torchrun, for the methods that reach the loss."""
     plt.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "", "font.size": 11})
     figure, axes = plt.subplots(figsize=(7.5, 3.4), layout="constrained")
-    colours = ["#555555", "#e69f00", "#009e73", "#cc79a7", "#0072b2", "#56b4e9"]
+    colours = ["#555555", "#e69f00", "#009e73", "#cc79a7", "#0072b2"]
     baseline = {mbit: statistics.median(each) for mbit, each in times["torchrun"].items()}
-    for (method, points), colour, marker in zip(times.items(), colours, "s^vDoP"):
+    for (method, points), colour, marker in zip(times.items(), colours, "s^vDo"):
         rows = {
             mbit: baseline[mbit] / statistics.median(each) for mbit, each in points.items() if each
         }

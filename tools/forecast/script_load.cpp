@@ -50,8 +50,8 @@ Config script_config(const scaling::Study& study, const std::vector<std::string>
 }
 
 StepLoad script_load(const scaling::Study& study, const Config& config) {
-  if (config.part_name("compress") == "auto")
-    return load_of_levels(config, comm::kAutoLevels.size(),
+  if (config.part_name("compress") == "auto")  // only the audit knows whether the last level is allowed
+    return load_of_levels(config, comm::kAutoLevels.size() - 1,
                           [&](const Config& level) { return script_load(study, level); });
   const scaling::Point& point = point_with_model(study);
   std::vector<SlotSpec> specs;

@@ -55,6 +55,20 @@ def _is_master_of(parameter: torch.Tensor, other: torch.Tensor) -> bool:
     return is_alike and other.detach().to(parameter).equal(parameter.detach())
 
 
+def _state_of(optimizer: Optimizer, parameters: Mapping[str, torch.Tensor]) -> dict[str, object]:
+    """Returns an optimizer's state for these parameters, and their master weights, by name."""
+    own_ids, groups = set(map(id, parameters.values())), vars(optimizer).get("param_groups", ())
+    outside = [each for group in groups for each in group["params"] if id(each) not in own_ids]
+    found: dict[str, object] = {}
+    for name, each in parameters.items():
+        master = next((other for other in outside if _is_master_of(each, other)), each)
+        state = vars(optimizer).get("state", {}).get(master, {})
+        found.update({f"{name} {key}": value for key, value in state.items()})
+        if master is not each:
+            found[f"{name} master"] = master
+    return found
+
+
 def make_replicas_equal(
     group: Group,
     parameters: Mapping[str, torch.Tensor],
@@ -63,17 +77,10 @@ def make_replicas_equal(
 ) -> None:
     """Collective. Gives all ranks the parameters, gradients, master weights and optimizer state of
     the first one with the most `steps`. Under join(), the others may be out of date."""
-    found = {**parameters, **{f"{name} gradient": each for name, each in gradients.items()}}
-    own_ids = set(map(id, parameters.values()))
+    found: dict[str, object] = dict(parameters)
+    found.update({f"{name} gradient": each for name, each in gradients.items()})
     for optimizer in optimizers():
-        groups = vars(optimizer).get("param_groups", ())
-        outside = [each for group in groups for each in group["params"] if id(each) not in own_ids]
-        for name, each in parameters.items():
-            master = next((other for other in outside if _is_master_of(each, other)), each)
-            state = vars(optimizer).get("state", {}).get(master, {})
-            found.update({f"{name} {key}": value for key, value in state.items()})
-            if master is not each:
-                found[f"{name} master"] = master
+        found.update(_state_of(optimizer, parameters))
     tensors = {name: each.data for name, each in found.items() if isinstance(each, torch.Tensor)}
     local = {name: getattr(each, "to_local", each.detach)() for name, each in tensors.items()}
     # Under ZeRO, only one rank has the state of a parameter.
