@@ -114,7 +114,12 @@ def test_two_bits_follow_three_windows_and_last():
 
 
 def test_a_tensor_without_room_for_more_error_never_gets_two_bits():
-    for options in {"factor": 3}, {"gradient": lambda each: each.tril(16)}:
+    def peaked(gradient):
+        gradient[3, 5] = 1000
+        return gradient
+
+    sparse = {"gradient": lambda each: each.tril(16)}
+    for options in {"factor": 3}, sparse, {"gradient": peaked}:
         training = Training().run(400, **options)
         assert training.changes() == [(1, "int4")] and training.audit.compressors["b"] == "int2"
         assert len(training.log) == training.said("keeps 4 bits for 'a', and checks again") == 1
@@ -240,7 +245,7 @@ def test_a_named_compressor_warns_once_after_three_windows_in_a_row():
 
 def test_many_tensors_share_a_rule_and_later_ones_get_a_note():
     training = Training(named("int4"))
-    share = audit.Share(0.5, 0, 0, 0)
+    share = audit.Share(0.5, 0, 0, 0, 1)
     training.levels._propose_rules({f"layers.{each}.weight": share for each in range(5)})
     training.levels._propose_rules({"head.1.weight": share})
     assert training.log[0].startswith("warning") and '["layers.*.weight=none"]' in training.log[0]

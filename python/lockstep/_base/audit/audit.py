@@ -39,6 +39,7 @@ class Share(NamedTuple):
     tail: float  # the squared error over the signal that LOST_SHARE of its weights exceed
     lost: float  # the fraction of its weights that no longer learn
     zeros: float  # the fraction of its gradients that are zero
+    seen: float  # the mean square of the sampled gradients, relative to that of all
 
 
 class Audit:
@@ -194,5 +195,6 @@ class Audit:
         # With a running RMS, a small gradient is rounded to zero only at random, and is not lost.
         ratios[[name in self.normalised for name in self.sums]] = 0
         tails = ratios.kthvalue(VALUES - int(LOST_SHARE * VALUES), 1).values
-        columns = shares, tails, (ratios > LOST).sum(1) / VALUES, zeros.mean(1) / WINDOW
+        lost = (ratios > LOST).sum(1) / VALUES
+        columns = shares, tails, lost, zeros.mean(1) / WINDOW, exact.mean(1) / WINDOW
         return {name: Share(*row) for name, row in zip(self.sums, torch.stack(columns, 1).tolist())}

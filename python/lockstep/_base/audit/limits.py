@@ -13,13 +13,15 @@ from .audit import LOST, WINDOWS, Share
 
 # Four bits add up to half of this to the sparse gradients of ReLU layers, which keep their loss.
 SHARE_LIMIT = 0.2
-# The error of two bits falls on every weight, and shortens Adam's steps by half of its share. Up to
-# 0.2, that has cost 0.03 to 0.045 nats in bench/low_bits.
+# The error of two bits falls on every weight, and shortens Adam's steps by half of its share. A
+# loss that falls by 0.4 nats per factor e of the steps then ends 0.02 higher.
 TWO_BIT_SHARE = 0.1
 # How much the next coarser level multiplies the squared error (Max 1960), plus a tenth.
 GROWTH = {"int8": 146, "int4": 12.7}
 # A block with more zeros is not rotated, and then two bits have only three levels.
 MOST_ZEROS = 8 / 256
+# Nor are the blocks of a gradient that is mostly in a few rows, which the sample then misses.
+LEAST_SEEN = 0.5
 FIRST_REST = 200  # steps before a moved tensor may return; each further rest is twice as long
 BITS = {"none": "all", "int8": "8", "int4": "4", "int2": "2"}
 
@@ -27,8 +29,8 @@ BITS = {"none": "all", "int8": "8", "int4": "4", "int2": "2"}
 def harm(share: Share, level: str = "", growth: float = 1) -> str:
     """Returns what this multiple of the errors would do at a level of `auto`, or "" if nothing."""
     error = growth * share.error / (growth * share.error + 1 - share.error)
-    if level == "int2" and share.zeros > MOST_ZEROS:
-        return "the many zeros among the gradients leave too few levels for the others"
+    if level == "int2" and (share.zeros > MOST_ZEROS or share.seen < LEAST_SEEN):
+        return "sparse gradients would be rounded to only three levels"
     if error > (TWO_BIT_SHARE if level == "int2" else SHARE_LIMIT):
         return f"rounding errors make up {100 * error:.0f} % of the squared gradient"
     return "rounding errors drown the small gradients" if growth * share.tail > LOST else ""
