@@ -125,8 +125,6 @@ inline constexpr std::uint16_t kLeastSquare = 0x2180;  // 2^-60, as the upper ha
 inline constexpr float kLeastExtent = 1e-30f;  // smaller blocks are zero, so that no scale is subnormal
 inline constexpr std::uint16_t kPlainBlock = 0x8000;  // in a scale: the block is not divided or rotated
 inline constexpr std::uint16_t kInfiniteScale = 0x7f80;
-/// So many new zeros are a mask or an unused row. Fewer arise by chance, as in sums of bfloat16.
-inline constexpr float kManyZeros = 8;
 
 /// The square root, or up to 6 % more: half the exponent.
 LOCKSTEP_INLINE constexpr float rough_root(float x) {
@@ -145,12 +143,12 @@ LOCKSTEP_INLINE constexpr float shrinking(float extent) {
 /// The sums of squares of a block's shrunk values, its units, and their quotients.
 struct BlockSums {
   float values, units, quotients;
-  float surprises;  ///< 1 for each zero that has a unit, and kManyZeros for each value that has none
+  float surprises;  ///< the zeros that have a unit, and the other values that have none
 
   /// Whether the block is divided and rotated. Dividing may multiply the squared error of 256 values by at
   /// most 16. That limit holds for all bits, so that more bits are finer for every weight.
   [[nodiscard]] LOCKSTEP_INLINE constexpr bool fit() const {
-    return surprises < kManyZeros && quotients * units < values * (16 * 256);
+    return surprises == 0 && quotients * units < values * (16 * 256);
   }
   /// 1 / the best distance between levels for normal values (Max 1960), times the mean excess of
   /// rough_root().

@@ -50,7 +50,7 @@ class Net(nn.Module):
     def forward(self, ids, step):
         x = nn.functional.linear(self.table(ids), self.masked.weight * mask, self.masked.bias).tanh()
         return nn.functional.linear(x, self.pruned.weight * (later if step >= 30 else 1), self.pruned.bias)
-mask, later = torch.rand(257, 8) > 0.01, torch.rand(8, 257) > 0.3
+mask, later = torch.rand(257, 8) > 0.01, torch.rand(8, 257) > 0.02
 net = Net()
 start, used = copy.deepcopy(net), torch.zeros(3001, dtype=torch.bool)
 model, optimizer = distribute(net, 0.01)
@@ -61,7 +61,7 @@ for step in range(45):
     (model(ids[rank], step) - ids[rank, :, None].sin()).square().mean().backward()
     optimizer.step()
 moved = [whole(a) != b for a, b in zip(net.parameters(), start.parameters())]
-pruned = (whole(net.pruned.weight.grad) * ~later).view(-1)[:2048]  # the whole blocks
+pruned = whole(net.pruned.weight.grad)[~later]
 print("moved", moved[0][~used].sum().item(), moved[1][~mask].sum().item(), pruned.count_nonzero().item())
 assert moved[0][used].any(1).float().mean() > 0.95 and moved[1][mask].all()
 """

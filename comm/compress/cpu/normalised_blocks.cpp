@@ -47,7 +47,7 @@ LOCKSTEP_INLINE BlockSums normalise_block(const float* x, float factor, const No
     values.add(i, value, value);
     units.add(i, unit, unit);
     quotients.add(i, quotient, quotient);
-    surprises.add(i, one, unit > 0 ? (value == 0 ? one : zero) : (value == 0 ? zero : one * kManyZeros));
+    surprises.add(i, one, unit > 0 ? (value == 0 ? one : zero) : (value == 0 ? zero : one));
   }
   return {values.total(), units.total(), quotients.total(), surprises.total()};
 }

@@ -18,17 +18,16 @@ __device__ __forceinline__ void load_squares(const std::uint16_t* block, Squares
     squares[row] = block == nullptr ? std::uint16_t{kUnitScale} : block[row * kColumns + own_column()];
 }
 
-/// Encodes x, and returns the scale. Null `words`: it stores nothing. Each zero that has a unit counts as
-/// `zero` surprises.
+/// Encodes x, and returns the scale. Null `words`: it stores nothing.
 __device__ __forceinline__ std::uint16_t encode_column(const Column& x, const Squares& squares, int bits,
-                                                       std::uint16_t* words, float zero = 1) {
+                                                       std::uint16_t* words) {
   const float extent = largest(x), factor = shrinking(extent);
   Column y;
   BlockSums sums{};
 #pragma unroll
   for (int row = 0; row < kRows; ++row) {
     const float unit = unit_of(squares[row]), value = x[row] * factor;
-    const float surprise = unit > 0 ? (value == 0 ? zero : 0) : (value == 0 ? 0 : float{kManyZeros});
+    const float surprise = (unit > 0) == (value == 0) ? 1 : 0;
     y[row] = value / (unit > 0 ? unit : 1);
     sums = {sums.values + value * value, sums.units + unit * unit, sums.quotients + y[row] * y[row],
             sums.surprises + surprise};

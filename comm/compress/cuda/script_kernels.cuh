@@ -183,8 +183,7 @@ extern "C" __global__ void lockstep_encode_normalised(const __grid_constant__ Jo
 #pragma unroll
   for (float& each : x) each *= 1.0f / static_cast<float>(job.divisor);
   auto* const row = reinterpret_cast<std::uint16_t*>(job.payload) + own_block() * (kColumns * job.bits + 1);
-  const float zero = job.squares == nullptr ? float{kManyZeros} : 1;  // no unit would keep it at zero
-  const std::uint16_t scale = encode_column(x, squares, static_cast<int>(job.bits), row, zero);
+  const std::uint16_t scale = encode_column(x, squares, static_cast<int>(job.bits), row);
   if (own_column() == 0) row[kColumns * job.bits] = scale;
 }
 

@@ -80,7 +80,7 @@ TEST(Normalised, blocks_whose_units_do_not_fit_stay_unbiased) {
   }
 }
 
-TEST(Normalised, zeros_stay_zero_if_they_have_always_been_or_are_many) {
+TEST(Normalised, zeros_stay_zero_whether_they_are_old_or_new) {
   for (const int bits : {2, 4, 8}) {
     const auto moved = [&](std::size_t stride, std::uint16_t square) {
       Squares squares(4096, kUnitScale);
@@ -88,8 +88,7 @@ TEST(Normalised, zeros_stay_zero_if_they_have_always_been_or_are_many) {
       const Values seen = round_trip(times(normals(4096, 0, 0), 0, stride), bits, squares);
       return seen != times(seen, 0, stride);
     };
-    EXPECT_FALSE(moved(256, 0) || moved(2, 0) || moved(32, kUnitScale)) << bits;
-    EXPECT_TRUE(moved(64, kUnitScale)) << "a few new zeros do not cost the rotation";
+    EXPECT_FALSE(moved(256, 0) || moved(2, 0) || moved(256, kUnitScale) || moved(2, kUnitScale)) << bits;
   }
 }
 

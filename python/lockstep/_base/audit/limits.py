@@ -18,9 +18,8 @@ SHARE_LIMIT = 0.2
 TWO_BIT_SHARE = 0.1
 # How much the next coarser level multiplies the squared error (Max 1960), plus a tenth.
 GROWTH = {"int8": 146, "int4": 12.7}
-# A block with more zeros is not rotated, and then two bits have only three levels.
-MOST_ZEROS = 8 / 256
-# Nor are the blocks of a gradient that is mostly in a few rows, which the sample then misses.
+# A block with a new zero is not rotated, and then two bits have only three values. Nor are the
+# blocks of a gradient that is mostly in a few rows, which the sample then misses.
 LEAST_SEEN = 0.5
 FIRST_REST = 200  # steps before a moved tensor may return; each further rest is twice as long
 BITS = {"none": "all", "int8": "8", "int4": "4", "int2": "2"}
@@ -29,10 +28,11 @@ BITS = {"none": "all", "int8": "8", "int4": "4", "int2": "2"}
 def harm(share: Share, level: str = "", growth: float = 1) -> str:
     """Returns what this multiple of the errors would do at a level of `auto`, or "" if nothing."""
     error = growth * share.error / (growth * share.error + 1 - share.error)
-    if level == "int2" and (share.zeros > MOST_ZEROS or share.seen < LEAST_SEEN):
-        return "sparse gradients would be rounded to only three levels"
-    if error > (TWO_BIT_SHARE if level == "int2" else SHARE_LIMIT):
-        return f"rounding errors make up {100 * error:.0f} % of the squared gradient"
+    if level == "int2" and (share.zeros or share.seen < LEAST_SEEN):
+        return "gradients with zeros, or with a few large rows, would be too imprecise"
+    limit = TWO_BIT_SHARE if level == "int2" else SHARE_LIMIT
+    if error > limit:
+        return f"rounding errors make up over {100 * limit:.0f} % of the squared gradient"
     return "rounding errors drown the small gradients" if growth * share.tail > LOST else ""
 
 

@@ -16,7 +16,7 @@ from torch import Tensor
 from ..._base.compression_plan import FILL_STEPS
 from .rotation import SIDE, random_bits, rotate, rotation
 
-MEMORY_STEPS, FILL_BITS, MANY_ZEROS = 50, 16, 8
+MEMORY_STEPS, FILL_BITS = 50, 16
 LEAST_SQUARE, LEAST_EXTENT = 0x2180, 1e-30
 UNIT_SCALE, INFINITE_SCALE, PLAIN_BLOCK = 0x3F80, 0x7F80, -0x8000
 LEVELS_PER_UNIT = {2: 16.4, 4: 48.7, 8: 530.0}
@@ -78,11 +78,9 @@ def _rotated(values: Tensor, extents: Tensor, squares: Squares) -> tuple[Tensor,
     """Returns the levels and the scales of shrunk blocks, and whether the units fit them."""
     units, bits = squares.units(values), squares.bits
     quotients = values / units.where(units > 0, 1)
-    zero = MANY_ZEROS if squares.rows is None else 1
-    surprises = torch.where(units > 0, (values == 0) * zero, (values != 0) * MANY_ZEROS)
     of_values, of_units, total = (_total(each * each) for each in (values, units, quotients))
     is_precise = total * of_units < of_values * (16 * 256)
-    fits = is_precise & (surprises.sum(1, keepdim=True) < MANY_ZEROS)
+    fits = is_precise & ((units > 0) == (values != 0)).all(1, keepdim=True)
     rotated = rotate(quotients)
     roots = ((total.view(torch.int32) >> 1) + 0x1FC00000).view(torch.float32)
     inverses = torch.full_like(roots, LEVELS_PER_UNIT[bits]) / roots
