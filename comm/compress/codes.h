@@ -125,6 +125,8 @@ inline constexpr std::uint16_t kLeastSquare = 0x2180;  // 2^-60, as the upper ha
 inline constexpr float kLeastExtent = 1e-30f;  // smaller blocks are zero, so that no scale is subnormal
 inline constexpr std::uint16_t kPlainBlock = 0x8000;  // in a scale: the block is not divided or rotated
 inline constexpr std::uint16_t kInfiniteScale = 0x7f80;
+/// Is added to codes after their rotation. One that was zero by chance would make the next hop's block plain.
+inline constexpr float kNudge = 0x1p-12f;
 
 /// The square root, or up to 6 % more: half the exponent.
 LOCKSTEP_INLINE constexpr float rough_root(float x) {

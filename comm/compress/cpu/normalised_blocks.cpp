@@ -145,20 +145,17 @@ LOCKSTEP_INLINE void decode_tile(const NormalisedBlocks& tile, int blocks, float
     prefetch(later + first, kRotated);
     prefetch(tile.squares + first + kAhead, kRotated);
     const std::uint16_t sent = tile.scales[first / kRotated];
-    float scale = scale_value(sent & ~kPlainBlock);
+    const float scale = scale_value(sent & ~kPlainBlock);
     if ((sent & kPlainBlock) != 0) {
       load_codes<kBits>(tile.from(first).words, 1, out + first,
                         [=](int level) LOCKSTEP_INLINED { return plain_code(level, kBits) * scale; });
       continue;
     }
-    if constexpr (kBits >= 8) {
-      rotate_back(codes + first, codes + first);
-      for (int i = first; i < first + kRotated; ++i) codes[i] += 0.0f;  // integers have no -0
-    } else {
-      scale *= 0x1p-4f;
-    }
+    if constexpr (kBits >= 8) rotate_back(codes + first, codes + first);
+    constexpr float kExcess = kBits >= 8 ? 1 : 16;  // of the rotation of integers
     for (int i = first; i < first + kRotated; ++i)
-      out[i] = static_cast<float>(codes[i]) * scale * unit_of(tile.squares[i]);
+      out[i] =
+          (static_cast<float>(codes[i]) + kExcess * kNudge) * (scale / kExcess) * unit_of(tile.squares[i]);
   }
 }
 

@@ -70,7 +70,7 @@ __device__ __forceinline__ void decode_column(const std::uint16_t* words, std::u
   rotate_back(codes, own_column());
 #pragma unroll
   for (int row = 0; row < kRows; ++row) {
-    const float code = is_plain ? plain[row] : codes[row] + 0.0f;  // integers have no -0
+    const float code = is_plain ? plain[row] : codes[row] + kNudge;
     const float value = code * scale_value(scale & ~kPlainBlock) * (is_plain ? 1 : unit_of(squares[row]));
     x[row] = adds ? x[row] + value : value;
   }

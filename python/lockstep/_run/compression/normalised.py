@@ -17,7 +17,7 @@ from ..._base.compression_plan import FILL_STEPS
 from .rotation import SIDE, random_bits, rotate, rotation
 
 MEMORY_STEPS, FILL_BITS = 50, 16
-LEAST_SQUARE, LEAST_EXTENT = 0x2180, 1e-30
+LEAST_SQUARE, LEAST_EXTENT, NUDGE = 0x2180, 1e-30, 2**-12
 UNIT_SCALE, INFINITE_SCALE, PLAIN_BLOCK = 0x3F80, 0x7F80, -0x8000
 LEVELS_PER_UNIT = {2: 16.4, 4: 48.7, 8: 530.0}
 
@@ -110,7 +110,7 @@ def decode(payloads: Tensor, copies: int, squares: Squares) -> Tensor:
     else:
         levels = words.unflatten(2, (bits, 1, SIDE)) >> _shifts(bits, rows.device) & 2**bits - 1
         codes = (2 * levels + 1 - 2**bits).flatten(2).float()
-        rotated = (codes @ rotation(rows.device).T).div_(SIDE).mul_(factors)
+        rotated = (codes @ rotation(rows.device).T).div_(SIDE).add_(NUDGE).mul_(factors)
         plain = codes.add_(1).div_(2).mul_(factors)
         blocks = rotated.mul_(squares.units(rotated)).where(scales >= 0, plain)
     total: Tensor = functools.reduce(torch.add, blocks.unbind())
