@@ -213,6 +213,7 @@ def test_audit_adds_no_wait_of_the_host(scripts, model):
 def test_auto_counts_only_the_waits_of_the_compute_stream(scripts, link_mb_s, is_exact):
     """At 8 MB/s, the reduce-scatters take a tenth of a step, but only the last one is exposed."""
     counts = f"""
+    from lockstep._run.compression import fsdp as compression
     from torch.distributed.fsdp import fully_shard
     class Slow(torch.nn.Linear):
         def forward(self, x):
@@ -222,14 +223,16 @@ def test_auto_counts_only_the_waits_of_the_compute_stream(scripts, link_mb_s, is
         fully_shard(layer, reshard_after_forward=False)
     gpu.configure(order=gpu.CONCURRENT, link_mb_s={link_mb_s})
     optimizer = torch.optim.SGD(net.parameters(), lr=0.1)
-    x, waits = torch.randn(16, 128).cuda(), 0
+    x, waits, levels = torch.randn(16, 128).cuda(), 0, []
     for step in range(22):
         torch.cuda.synchronize()
         before = gpu.counters()
         (net(x) - x).square().mean().backward()
         optimizer.step()
         counted = gpu.counters(before)
+        levels.append(compression._context.averages[0].plan.name)
         is_steady = step > 5 and step not in (8, 16)  # these wait without auto too
+        is_steady &= len(set(levels[-3:])) == 1  # a change of level waits for its audits
         waits += (counted["host_waits"] + counted["pacing_waits"]) * is_steady
     torch.save(waits, f"cuda.{{rank}}")
     """
