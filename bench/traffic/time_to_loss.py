@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the time to torchrun's loss on links of three speeds, for PyTorch's methods and for
+"""Measures the time to torchrun's loss on slow links, for PyTorch's methods and for
 `lockstep run`. It prints the tables of "Time to a loss" in docs/benchmarks/communication.md, and
 draws time-to-loss.svg.
 
@@ -29,7 +29,6 @@ from launchers import HERE, SLOW_LINK, launch_command
 
 STEPS, EVERY, FIRST_EVALUATION = 400, 25, 275
 TOLERANCE = 0.02  # nats above torchrun's final loss
-RATIOS = 1, 6, 20  # R: the time of an fp32 all-reduce, divided by the compute time
 AUTO = "compress.name=auto"
 # A method takes the first of its settings that reaches the loss. Those with "=" are Lockstep's, and
 # the others are for observed.py.
@@ -116,7 +115,7 @@ class Benchmark:
         return f"{self.steps_to_target(runs):.0f} | {gaps}".replace("inf", "missed")
 
 
-def draw(times: dict[str, dict[int, list[float]]], file: Path) -> None:
+def draw(times: dict[str, dict[int, list[float]]], ratios: list[float], file: Path) -> None:
     """Draws the median speed-up over torchrun, for the methods that reach the loss."""
     plt.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "", "font.size": 11})
     figure, axes = plt.subplots(figsize=(7.5, 3.4), layout="constrained")
@@ -130,7 +129,7 @@ def draw(times: dict[str, dict[int, list[float]]], file: Path) -> None:
             axes.plot(list(rows), list(rows.values()), label=method, color=colour, marker=marker)
     axes.set(xscale="log", xlabel="bandwidth between the hosts", ylim=(0, None))
     axes.set(ylabel="speed-up to the same loss")
-    labels = [f"{mbit:,} Mbit/s\n(R = {ratio:g})" for mbit, ratio in zip(baseline, RATIOS)]
+    labels = [f"{mbit:,} Mbit/s\n(R = {ratio:g})" for mbit, ratio in zip(baseline, ratios)]
     axes.set_xticks(list(baseline), labels)
     axes.minorticks_off()
     axes.invert_xaxis()
@@ -145,7 +144,10 @@ def main() -> None:
     parser.add_argument("inputs", type=Path, nargs=4, help="as for ../low_bits/script.py")
     parser.add_argument("--seeds", default="1")
     parser.add_argument("--output", type=Path, default=Path("runs/time-to-loss"))
-    benchmark = Benchmark(parser.parse_args())
+    about_ratios = "R: the time of an fp32 all-reduce, divided by the compute time"
+    parser.add_argument("--ratios", type=float, nargs="+", default=[1, 6, 20], help=about_ratios)
+    args = parser.parse_args()
+    benchmark = Benchmark(args)
     chosen = {"Lockstep, auto": AUTO}
     print("| Setting | Steps to the target | Gap in the final loss, for each seed |")
     for method, settings in METHODS.items():
@@ -156,7 +158,7 @@ def main() -> None:
     times: dict[str, dict[int, list[float]]] = {method: {} for method in METHODS}
     print(f"\nA step computes for {1e3 * benchmark.compute_s():.0f} ms.\n")
     print("| R | Mbit/s | Setting | Seconds to the target |")
-    for ratio in RATIOS:
+    for ratio in args.ratios:
         mbit = benchmark.mbit(ratio)
         for method, setting in chosen.items():
             times[method][mbit] = benchmark.seconds(setting, ratio)
@@ -164,7 +166,7 @@ def main() -> None:
             print(f"| {ratio:g} | {mbit:,} | `{setting}` | {text or 'missed'} |", flush=True)
         levels = re.findall(r"auto selects (\w+)", benchmark.log(AUTO, mbit, STEPS))
         print(f"| | | {' '.join(levels)} | {benchmark.gaps(benchmark.runs(AUTO, mbit))} |")
-    draw(times, benchmark.output / "time-to-loss.svg")
+    draw(times, args.ratios, benchmark.output / "time-to-loss.svg")
 
 
 if __name__ == "__main__":

@@ -56,7 +56,8 @@ def controller() -> Iterator[tuple[str, bool]]:
     """Yields each condition, and whether the tests pass without it."""
     with tempfile.TemporaryDirectory() as directory:
         tests, mutant, program = (f"{directory}/{each}" for each in ("t.o", "mutant.cpp", "test"))
-        subprocess.run([*COMPILE, "-c", "tests/comm/compress/auto_choice_test.cpp", "-o", tests])
+        files = Path("tests/comm/compress").glob("auto_choice*_test.cpp")
+        subprocess.run([*COMPILE, "-r", *files, "-o", tests], check=True)
         source = CONTROLLER.read_text()
         for text, code in [("", source), *cpp_mutants(source)]:
             Path(mutant).write_text(code)
