@@ -55,8 +55,10 @@ class LoopLevels(Levels):
         plan = self.plan
         self.audit.restart(plan if self.audit.ranks > 1 else plan.exact, tensors)
         chosen = {**settings, **plan.settings_after(self.given)}
-        if "exchange.bucket_mib" not in {**job.job().settings, **settings}:
-            chosen.update(plan.bucket_settings(tensors.values(), BUCKET_MIB))
+        given = {*job.job().settings, *settings}
+        if "exchange.bucket_mib" not in given:
+            sizes = plan.bucket_settings(tensors.values(), BUCKET_MIB)
+            chosen.update({key: sizes[key] for key in sizes.keys() - given})
         # The library counts from its own first step, so it gets the exact steps that are left.
         has_exact_steps = plan.name != "none" or self.setting.exact_steps
         if self.setting.levels and has_exact_steps:

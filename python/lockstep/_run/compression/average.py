@@ -176,7 +176,8 @@ class Average:
                 settings["compress.exact_steps"] = 0
             if "exchange.bucket_mib" not in options.settings:
                 usual_mib = BUCKET_MIB if first.is_cuda else CPU_BUCKET_MIB
-                settings.update(self.plan.bucket_settings(gradients.values(), usual_mib))
+                sizes = self.plan.bucket_settings(gradients.values(), usual_mib)
+                settings.update({key: sizes[key] for key in sizes.keys() - options.settings.keys()})
             with exclusively(first.device):
                 exchange = Exchange(self, gradients, settings, self.group)
                 exchange.continue_from(squares)
