@@ -1,6 +1,9 @@
 // The memory monitor of a script (python/lockstep/_run/supervision/usage.py), and the explanations of
 // exhausted resources (python/lockstep/_base/exhaustion.py). A returned text is valid until the thread's next
 // call.
+#include <unistd.h>
+
+#include <algorithm>
 #include <memory>
 #include <mutex>
 #include <string>
@@ -94,6 +97,16 @@ extern "C" int lockstep_private_update_usage(void* usage, const char* request, c
     *reply =
         api::kept_text(own->update(asked).dump(-1, ' ', false, api::UsageJson::error_handler_t::replace));
     if (asked.contains("end")) const std::unique_ptr<api::ScriptUsage> freed(own);
+  });
+}
+
+/// Sets `bytes` to what this node may still allocate under the job's limit, if it has `ranks` processes like
+/// this one.
+extern "C" int lockstep_private_free_memory(std::int64_t declared_bytes, int ranks, std::int64_t* bytes) {
+  using namespace lockstep;
+  return api::guarded([&] {
+    const trainer::MemorySample now = trainer::NodeSampler({{getpid(), 0}}, declared_bytes, "").sample(0);
+    *bytes = now.limit - std::max(now.used, ranks * (now.ranks + now.workers));
   });
 }
 

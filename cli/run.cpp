@@ -48,7 +48,8 @@ cxxopts::Options script_run_usage() {
   add_restarts_option(options);
   options.add_options()  //
       ("s,set",
-       "preset, or a setting of allreduce.*, compress.*, sync.*, fsdp.*, exchange.*, transport.*, "
+       "preset, or a setting of allreduce.*, compress.*, sync.*, collectives.*, fsdp.*, exchange.*, "
+       "transport.*, "
        "debug.link, "
        "run.deadline_s, run.memory_*, run.on_nonfinite or run.sinks",
        cxxopts::value<std::vector<std::string>>())  //
@@ -222,6 +223,8 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const launc
           {"settings", launch::without_presets(overrides_of(words))},
           {"typed", overrides_of(words)},
           {"shards_within_nodes", config.section("fsdp").boolean("within_nodes")},
+          {"gradient_lines", config.section("collectives").texts("gradients")},
+          {"lossless", config.section("collectives").text("lossless")},
           {"compression", launch::compression_plan(config)},
           {"simulated_link", simulation.link.empty() ? "" : simulation.text()},
           {"ranks_per_link", simulation.ranks_per_node},

@@ -110,6 +110,7 @@ lockstep_library(
       compress/cpu/host_codec.cpp
       compress/cpu/int_blocks.cpp
       compress/cpu/low_rank.cpp
+      compress/cpu/differences.cpp
       compress/cpu/normalised_blocks.cpp
       compress/cpu/select.cpp
       compress/cpu/sign_blocks.cpp

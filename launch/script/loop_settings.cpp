@@ -27,11 +27,21 @@ constexpr Setting kFsdp[] = {
      "network"},
 };
 
+constexpr Setting kCollectives[] = {
+    {"gradients", SettingType::texts, "[]",
+     "lines, such as train.py:52, whose all-reduces and reduce-scatters have only gradients, so that "
+     "compress.name applies to them without observation"},
+    {"lossless", SettingType::text, "default",
+     "send only the changes of gathered and broadcast tensors between nodes; auto: if that is faster, which "
+     "is the default under compress.name=auto",
+     "default|auto|true|false"},
+};
+
 constexpr std::array<std::string_view, 7> kLibraryKeys{
     "allreduce.",           "compress.", "exchange.", "transport.", "run.deadline_s=", "debug.link=",
     "debug.ranks_per_node="};
 constexpr std::array<std::string_view, 4> kRuleKeys{"sync.", "sync=", "preset.", "preset="};
-constexpr std::array<std::string_view, 4> kScriptKeys{"fsdp.",
+constexpr std::array<std::string_view, 5> kScriptKeys{"fsdp.", "collectives.",
                                                       "run.sinks=", "run.on_nonfinite=", "run.memory_"};
 
 bool is_one_of(std::span<const std::string_view> keys, const std::string& setting) {
@@ -44,8 +54,8 @@ bool is_one_of(std::span<const std::string_view> keys, const std::string& settin
 
 void reject_misspelt_section(const std::string& setting) {
   const std::string section = setting.substr(0, setting.find_first_of(".="));
-  const std::string meant =
-      nearest(section, {"allreduce", "compress", "debug", "exchange", "fsdp", "preset", "sync", "transport"});
+  const std::string meant = nearest(section, {"allreduce", "collectives", "compress", "debug", "exchange",
+                                              "fsdp", "preset", "sync", "transport"});
   if (meant.empty() || meant == section) return;
   throw Error(Fault::config, "unknown setting '" + setting + "'",
               "did you mean '" + meant + setting.substr(section.size()) + "'?");
@@ -74,6 +84,7 @@ Config default_loop_config() {
   std::erase_if(schema.sections, [&](const SectionSchema& section) { return !kept.contains(section.path); });
   std::erase_if(schema.kinds, [&](const KindSchema& kind) { return !kept.contains(kind.kind); });
   schema.sections.push_back({"fsdp", kFsdp});
+  schema.sections.push_back({"collectives", kCollectives});
   return Config::parse("{}", "settings", {}, std::move(schema));
 }
 
@@ -98,7 +109,7 @@ Config with_python_settings(const Config& base, const std::vector<std::string>& 
     reject(setting,
            "the settings are preset, allreduce.*, compress.*, sync.*, exchange.*, transport.*, "
            "run.deadline_s, debug.link and debug.ranks_per_node; `lockstep run` also takes "
-           "fsdp.within_nodes, run.sinks, run.on_nonfinite and run.memory_*");
+           "collectives.*, fsdp.within_nodes, run.sinks, run.on_nonfinite and run.memory_*");
   }
   Config config = base.with(overrides);
   check_components(config.untracked());

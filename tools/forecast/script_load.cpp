@@ -44,7 +44,9 @@ Config script_config(const scaling::Study& study, const std::vector<std::string>
   if (study.script)
     settings.insert(settings.end(), study.script->settings.begin(), study.script->settings.end());
   settings.insert(settings.end(), overrides.begin(), overrides.end());
-  std::erase_if(settings, [](const std::string& setting) { return setting.starts_with("fsdp."); });
+  std::erase_if(settings, [](const std::string& setting) {
+    return setting.starts_with("fsdp.") || setting.starts_with("collectives.");
+  });
   return Config::parse("model: mlp", "scaling.json", settings,
                        trainer::config_schema());  // it is never built
 }

@@ -15,7 +15,7 @@ from torch import Tensor
 from .audit.sampling import AllReduce
 from .group import HOST, Buffer, Group
 from .abi import DTYPE_CODES
-from .library import ask_private, call_private
+from .library import ask_private
 from .step_clock import PROBE_TIMES, STEP_TIMES, Step, StepClock
 
 LEVELS = "none", "int8", "int4", "int2"  # kAutoLevels
@@ -50,7 +50,7 @@ class Choice:
         self.note = ""  # not announced yet
         self.reply: dict[str, Any] = {"parts": 0}  # the latest, on the first rank
         self.decision: Iterator[None] = iter(())  # that which is in flight
-        self.started = c_void_p()  # its all-reduce
+        self.finish: Callable[[], None] | None = None  # waits for its all-reduce
         self.handle = c_void_p()
         weakref.finalize(self, ask_private, "choose_compressor", byref(self.handle), None)
         if self.clock.is_on:
@@ -72,16 +72,16 @@ class Choice:
         """Collective. Returns the sums over the ranks. After the first selection, it lets a step
         pass meanwhile, so that the link's latency costs nothing."""
         buffer = Buffer(values.data_ptr(), values.numel(), DTYPE_CODES[values.dtype], HOST)
-        call_private("start_allreduce", self.group.comm, byref(buffer), byref(self.started))
+        self.finish = self.group.start_sum(buffer)
         if self.is_settled:
             yield
         self._finish_sum()
         return values
 
     def _finish_sum(self) -> None:
-        started, self.started = self.started, c_void_p()
-        if started:
-            call_private("finish", self.group.comm, started)
+        finish, self.finish = self.finish, None
+        if finish is not None:
+            finish()
 
     def _decision(self, costs: Costs) -> Iterator[None]:
         """Collective. Gathers the times of all ranks, and applies the first rank's decision."""

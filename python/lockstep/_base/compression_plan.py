@@ -57,6 +57,12 @@ class CompressionPlan(NamedTuple):
         names = {self.name, *(name for _, name in self.rules), *self.finer.values()}
         return {name for name in names if self.on_device.get(name, {}).get("normalise")}
 
+    @property
+    def suits_any_layout(self) -> bool:
+        """Returns whether all compressors run on the gradients' device, and ignore their shapes."""
+        names = {*(self.levels or [self.name]), *(name for _, name in self.rules)}
+        return names <= self.on_device.keys() - {"powersgd", "own"}
+
     def share(self, tensors: Mapping[str, Tensor], width: int) -> tuple[float, int]:
         """Returns the share of the bytes that the levels of `auto` send for these tensors, and the
         number of values that they encode. `width` is the size of an uncompressed value."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import collections
 import ctypes
+import functools
 import os
 import pickle
 import warnings
@@ -14,12 +15,12 @@ from ctypes import byref, c_char, c_int, c_int32, c_int64, c_void_p
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar, cast
 
-from .library import COMMUNICATION, ArgumentError, LockstepError, check, library
+from .library import COMMUNICATION, ArgumentError, LockstepError, call_private, check, library
 from .settings import setting_list
 
 T = TypeVar("T")
 G = TypeVar("G", bound="Group")
-F64, I32, U8, HOST = 0, 5, 7, -1  # include/lockstep/collectives.h
+F64, I64, I32, U8, HOST = 0, 4, 5, 7, -1  # include/lockstep/collectives.h
 LOCAL_CALLS = ("comm_check", "comm_stream")  # all other functions of a lockstep_comm are collective
 NO_DEADLINE = {"run.deadline_s": 1e9}  # for connections whose waits have no limit
 ROUND = "the wait for an asynchronous collective"  # the tag of the barrier that starts a round
@@ -203,6 +204,25 @@ class Group:
         sums = array("d", values)
         self.call("allreduce", byref(Buffer(*sums.buffer_info(), F64, HOST)), tag.encode())
         return sums
+
+    def start_sum(self, buffer: Buffer) -> Callable[[], None]:
+        """Starts an all-reduce, without first waiting for the check that all ranks make the same
+        call. Returns the function that waits for it."""
+        self.require_active()
+        started = c_void_p()
+        call_private("start_allreduce", self.comm, byref(buffer), byref(started))
+        return functools.partial(call_private, "finish", self.comm, started)
+
+    def sum_integers(self, values: Sequence[int]) -> list[int]:
+        """Returns the sums of the values over the ranks, in the time of one all-reduce."""
+        sums = array("q", values)
+        self.start_sum(Buffer(*sums.buffer_info(), I64, HOST))()
+        return sums.tolist()
+
+    def agrees_on(self, value: int) -> bool:
+        """Returns whether all ranks have the same small value, so that its variance is zero."""
+        total, squares = self.sum_integers([value, value**2])
+        return total**2 == self.place.size * squares
 
     def broadcast_into(self, data: ctypes.Array[c_char], root: int, tag: str) -> None:
         self.call("broadcast", _bytes_of(data), root, tag.encode())

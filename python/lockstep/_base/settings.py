@@ -21,7 +21,7 @@ def setting_list(settings: Mapping[str, object]) -> ctypes.Array[c_char_p]:
 
 def _is_for_python(key: str, value: object) -> bool:
     is_automatic = key == "compress.name" and value == "auto"
-    return is_automatic or key.partition(".")[0] in ("sync", "preset", "fsdp")
+    return is_automatic or key.partition(".")[0] in ("sync", "preset", "fsdp", "collectives")
 
 
 def for_library(settings: Mapping[str, T]) -> dict[str, T]:

@@ -109,6 +109,10 @@ class StepClock:
         """Times a transfer that blocks a CPU, but that a GPU runs on another stream."""
         return contextlib.nullcontext() if device.type == "cuda" else self.waiting(device)
 
+    def resume(self) -> None:
+        """Begins the current step anew, after steps that were not timed."""
+        self.step.began, self.step.waits = self._mark(), []
+
     def end_step(self, level: str) -> None:
         self._start(self.device)
         self.step.level, self.step.ended = level, self._mark()

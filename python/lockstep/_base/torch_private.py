@@ -353,6 +353,17 @@ def group_backend(group: Any, device: torch.device) -> Any:
     return group._get_backend(device)
 
 
+def backend_of(device: torch.device, group: Any = None) -> str:
+    """Returns the name of the backend that serves a group, or the default one, or else ""."""
+    if not dist.is_initialized():
+        return ""
+    try:
+        backend = group_backend(group or dist.group.WORLD, device)
+    except RuntimeError:
+        return str(dist.get_backend(group))
+    return "lockstep" if type(backend).__name__ == "LockstepBackend" else str(backend.name())
+
+
 def group_device_types(group: Any) -> list[str]:
     return [each.type for each in group._device_types]
 

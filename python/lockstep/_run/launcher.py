@@ -24,6 +24,7 @@ from .._base.messages import as_error
 from .._base.relaxed.rule import Rule, resolve
 from .._base.user_code import is_script_thread
 from . import exits, patches, script
+from .calls.interception import Interception
 from .check.probe import Probe
 from .compression import fsdp
 from .compression.ddp import compressing
@@ -102,11 +103,14 @@ class Launcher:
             directory.abort(as_error(raised, CONFIG))
         self.settings = Settings(self.communication)
         self.traffic = Traffic(self.communication)
+        self.interception = Interception(self.communication, models)
+        self.interception.on_step = self.settings.after_step
         self.relaxation: Relaxation | None = None
         self.rule_state: RuleState | None = None
         observers.members += [
             self.monitor,  # is first, so that a step's time excludes the other observers
             *filter(None, [self.probe]),
+            self.interception,
             self.restart,
             self.usage,
             self.log,
@@ -136,6 +140,7 @@ class Launcher:
     def end(self) -> int:
         """Collective, after the script. Waits for the other ranks, and returns the exit code."""
         self.ended.set()
+        self.interception.passes.observe(False)
         if self.relaxation is not None:
             self.guarded(self.relaxation.close)
         for thread in self.threads:
@@ -193,6 +198,8 @@ class Launcher:
             attach = functools.partial(compressing, self.communication)
         ddp.install(attach, compresses, self.drift.models)
         fsdp.install(self.communication)
+        if rule is None:
+            self.interception.install()
 
     def prepare(self) -> None:
         """Collective. Stages the data, and completes the script's command line."""

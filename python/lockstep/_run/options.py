@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from .._base.compression_plan import CompressionPlan
+from .._base.settings import without
 
 SELECTING_A_RULE = "preset", "sync.name=", "sync="
 
@@ -19,6 +20,8 @@ class Options:
     run_directory: str  # empty: create a new directory
     settings: dict[str, str]  # the values of --set, with those of a preset in its place
     shards_within_nodes: bool
+    gradient_lines: list[str]  # collectives.gradients
+    lossless: str  # collectives.lossless: "auto", "true", or empty
     compression: CompressionPlan
     simulated_link: str  # describes debug.link; empty: none
     ranks_per_link: int
@@ -54,10 +57,16 @@ class Options:
         fields["rule_setting"] = typed[-1] if typed else ""
         fields["settings"] = dict(each.split("=", 1) for each in fields["settings"])
         fields["compression"] = CompressionPlan(**fields["compression"])
+        usual = "auto" if fields["compression"].levels else ""
+        meanings = {"default": usual, "auto": "auto", "true": "true", "false": ""}
+        fields["lossless"] = meanings[fields["lossless"]]
         fields["sets_memory_stop"] = "run.memory_stop" in fields["settings"]
         # These settings have their own fields. The remaining ones configure the collectives.
         for own in "run.sinks", "run.on_nonfinite", "run.memory_gib", "run.memory_stop":
             fields["settings"].pop(own, None)
+        first = 2 if command[:1] == ["-m"] else 1  # the script's first argument
+        if command[first : first + 1] == ["--"]:  # torchrun drops it
+            command = command[:first] + command[first + 1 :]
         return Options(**fields, command=command)
 
     @property
@@ -68,4 +77,4 @@ class Options:
     @property
     def loop_settings(self) -> dict[str, str]:
         """Returns the settings that also apply to a DistributedOptimizer."""
-        return {key: value for key, value in self.settings.items() if not key.startswith("fsdp.")}
+        return without("collectives", without("fsdp", self.settings))

@@ -51,6 +51,22 @@ SHARDING_COLLECTIVES = (
     *("all_gather_single", "reduce_scatter_single", "all_to_all_single"),
     *("_allgather_base", "_reduce_scatter_base", "alltoall_base"),  # their names in older releases
 )
+REDUCE_SCATTERS = (
+    *("reduce_scatter", "reduce_scatter_single", "reduce_scatter_single_coalesced"),
+    *("_reduce_scatter_base", "reduce_scatter_tensor_coalesced"),
+)
+ALL_GATHERS = (
+    *("allgather", "all_gather_single", "all_gather_single_coalesced"),
+    *("_allgather_base", "allgather_into_tensor_coalesced"),
+)
+OTHER_TRANSFERS = (
+    *("allreduce", "allreduce_coalesced", "broadcast", "reduce", "gather", "send"),
+    *("alltoall", "all_to_all_single", "alltoall_base"),
+)
+BROADCAST_BUFFERS = "torch.distributed._broadcast_coalesced"
+DDP_PASS = "torch.distributed.Reducer.prepare_for_backward"
+BATCH_START, BATCH_END = f"{GROUP}._start_coalescing", f"{GROUP}._end_coalescing"
+WAITS = "torch.distributed.Work.wait", "torch._C.Future.wait"
 
 
 class Patch(NamedTuple):
@@ -164,6 +180,19 @@ SUPERVISING = (
         "Only with `compress.name=auto` and FSDP2: times the waits of a GPU's compute stream.",
     ),
     Patch(
+        (
+            *(f"{GROUP}.{name}" for name in OTHER_TRANSFERS + REDUCE_SCATTERS + ALL_GATHERS),
+            *(BROADCAST_BUFFERS, DDP_PASS, "torch.autograd.backward"),
+        ),
+        "Counts the bytes of a step, compresses sums of gradients, and sends only the changes of "
+        "weights. Functional collectives get a kernel in Python for that. With `--measure off`, "
+        "only with such a setting.",
+    ),
+    Patch(
+        (*WAITS, BATCH_START, BATCH_END),
+        "Only with such a setting: times the waits for `auto`, and leaves batched calls alone.",
+    ),
+    Patch(
         (f"{GROUP}.send", f"{GROUP}.recv", f"{GROUP}.recv_anysource"),
         "Notices ranks that communicate without collectives, to avoid a false warning that they "
         "do not communicate.",
@@ -214,9 +243,9 @@ MEASURING = (
     ),
     Patch(
         (
-            "torch.distributed.Work.wait",
-            *(f"{GROUP}.{name}" for name in COLLECTIVES),
-            "torch.distributed._broadcast_coalesced",
+            *WAITS,
+            *(f"{GROUP}.{name}" for name in COLLECTIVES + SHARDING_COLLECTIVES),
+            BROADCAST_BUFFERS,
             "torch.distributed._register_comm_hook",
         ),
         "Times the waits for other ranks.",

@@ -70,6 +70,7 @@ class Levels:
         self.cure: list[tuple[str, str]] = []  # the rules that the log has proposed
         self.is_captured = self.has_explained = False
         self.overlaps = True  # with a compressor too
+        self.is_leading = True  # its level is the job's
 
     def resume(self, name: str, limits: Mapping[str, str]) -> None:
         """Continues `auto` from an earlier level."""
@@ -151,7 +152,7 @@ class Levels:
             )
         elif self.feeds_optimizer:
             self._apply(shares)
-        if self.setting.levels:
+        if self.setting.levels and self.is_leading:
             self.findings.level = self.plan.name
         if has_moved:
             self._explain_optimizers()

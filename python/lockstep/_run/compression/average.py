@@ -24,13 +24,15 @@ from ..._base.auto_compression import Choice
 from ..._base.compression_plan import BUCKET_MIB
 from ..._base.exchange import Exchange
 from ..._base.settings import for_library
+from ..calls.call import ALL_REDUCE, REDUCE_SCATTER, bytes_of
+from ..calls.ledger import GRADIENTS
 from ..distributed.context import Context
 from ..distributed.ddp import CPU_BUCKET_MIB
 from ..distributed.groups import ranks_per_node
 from . import device_exchange
 from .accumulation import Increments
 from .codecs import Tensors
-from .device_exchange import DeviceExchange
+from .device_exchange import CallExchange, DeviceExchange
 from .library_exchange import LibraryExchange, exclusively
 from .memory import lack_of_gpu_memory
 from .own_codec import OwnCodec
@@ -103,6 +105,7 @@ class Average:
         self.exact_bytes = 0  # the size of the reduce-scatters that would have done its work
         self.is_new = True
         self.counted: int | None = None  # the optimizer steps before the last exact pass
+        self.source = ""  # in the ledger, unless the owner counts its own bytes
         self.reported = 0.0  # the share of the bytes in the log
         self._check_shared_memory()
         self._update()
@@ -118,7 +121,21 @@ class Average:
         """Starts the all-reduce of an audit."""
         if sample.device.type not in dist.get_backend_config(self.ranks.group):  # it is offloaded
             return sum_with(self.group)(sample)
-        return dist.all_reduce(sample, group=self.ranks.group, async_op=True)
+        with self.context.groups.own_traffic():
+            return dist.all_reduce(sample, group=self.ranks.group, async_op=True)
+
+    def add_transfer(self, *tensors: torch.Tensor) -> None:
+        """Tells the clock and the ledger that these gradients are summed in this step."""
+        self.clock.add(*tensors, share=0.5 if self.scatters else 1)
+        if self.context.ledger.is_counting:
+            size = sum(each.nbytes for each in tensors)
+            fewest = self.ranks.scatter_bytes(size if self.scatters else 2 * size)[0]
+            collective = REDUCE_SCATTER if self.scatters else ALL_REDUCE
+            exact = bytes_of(collective, size, self.ranks.group, tensors[0].device)
+            counted = fewest if self.plan.label else exact
+            entry = self.context.ledger.add(GRADIENTS, self.source, exact, counted)
+            if self.plan.label:
+                entry.share = lambda: self.share() or 1
 
     def _check_shared_memory(self) -> None:
         """Collective. Keeps the exchange exact if an all-to-all could crash NCCL."""
@@ -154,9 +171,9 @@ class Average:
         if isinstance(self.exchange, LibraryExchange):
             self.ranks.sent = -self.exchange.bytes_sent()
 
-    def create(self, buckets: Sequence[Tensors]) -> None:
+    def create(self, buckets: Sequence[Tensors], per_call: bool = False) -> None:
         """Collective. Creates or replaces the exchange. The gradients are in the order in which
-        they complete."""
+        they complete. If it is `per_call`, each bucket is sent on its own."""
         if any(each.state or each.compressor.states() for each in self._own_codecs()):
             self.context.note_once("the compressor begins anew whenever its tensors change or jump")
         self._free(keeps_rms=True)
@@ -166,8 +183,9 @@ class Average:
         first = next(iter(gradients.values()))
         self.begin(gradients)
         self.sizes = {name: each.nbytes for name, each in gradients.items()}
-        if device_exchange.is_supported(self.plan, first.device, self.ranks.group):
-            self.exchange = DeviceExchange(self.plan, self.ranks, buckets, squares)
+        if per_call or device_exchange.is_supported(self.plan, first.device, self.ranks.group):
+            kind = CallExchange if per_call else DeviceExchange
+            self.exchange = kind(self.plan, self.ranks, buckets, squares)
             self.context.has_device_exchange = True
             self._restore()
         else:
@@ -183,6 +201,12 @@ class Average:
                 exchange.continue_from(squares)
             self.exchange = LibraryExchange(exchange, self.ranks.size)
         self._warn_about_route(self.exchange)
+
+    def drop_exchange(self) -> None:
+        """Frees the exchange and its running RMS, because its tensors have changed."""
+        self._free()
+        self.audit.normalised = set()
+        self.begin({})
 
     def _free(self, keeps_rms: bool = False) -> None:
         if not keeps_rms:
@@ -252,7 +276,7 @@ class Average:
             self.audit.after(gradients, 1 / self.ranks.size)
             if self.increments is not None:
                 self.increments.add(gradients)
-            self.exact_bytes += 2 * sum(self.sizes.values())
+            self.exact_bytes += 2 * sum(self.sizes.get(name, 0) for name in gradients)
 
     def end_step(self, parameters: Tensors, gradients: Tensors) -> bool:
         """Collective. Returns whether `plan` has changed, in which case there is no exchange. If
@@ -355,6 +379,11 @@ class Average:
             self.context.note_once(
                 "the compressor runs collectives itself, so its bytes are unknown"
             )
+        is_partial = not self.context.ledger.is_only(self.source)
+        if share and self.plan.label and is_partial:
+            self.context.report_ledger()
+            if share < NO_SAVING or self.audit.steps < self.audit.filled:
+                return
         if not (share and self.plan.label) or math.isclose(share, self.reported, rel_tol=0.1):
             return
         self.reported = share
@@ -371,8 +400,6 @@ class Average:
             )
         elif self.audit.steps < self.audit.filled:
             text += f", because its first {self.plan.fill_steps} steps send 16 bits"
-        elif self.scatters:
-            text += "; the all-gathers of the weights stay exact"
         self.context.directory.note(text)
 
 

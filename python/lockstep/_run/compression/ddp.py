@@ -12,7 +12,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from ..._base.search import parameters_in
 from ..distributed.context import Context
-from ..distributed.ddp import obstacle
+from ..distributed.ddp import obstacle, sources
 from .average import COMPRESSIBLE, Average
 
 
@@ -38,6 +38,7 @@ class Hook:
     def __init__(self, context: Context, model: DistributedDataParallel) -> None:
         self.process_group = model.process_group
         self.average = Average(context, model.process_group, self)
+        self.average.source = sources[model]
         self.model = weakref.ref(model)
         self.parameters: dict[str, torch.Tensor] = {}  # those in the buckets so far
         named = parameters_in(model.module)
@@ -55,6 +56,10 @@ class Hook:
     def __call__(self, bucket: Any) -> torch.futures.Future[torch.Tensor]:
         if self.replacement is not None:
             return self.replacement(bucket)  # type: ignore[no-any-return]
+        with self.average.context.groups.own_traffic():
+            return self._reduce(bucket)
+
+    def _reduce(self, bucket: Any) -> torch.futures.Future[torch.Tensor]:
         buffer = bucket.buffer()
         planned = self.average.exchange is not None
         compressible = (
@@ -65,7 +70,7 @@ class Hook:
             self.gradients.update(gradients)
             self.buckets.append(gradients)
             self.average.clock.overlap(self.device)
-            self.average.clock.add(buffer)
+            self.average.add_transfer(buffer)
         if compressible and planned:
             result: torch.futures.Future[torch.Tensor] = torch.futures.Future()
             self.waiting.append((result, buffer))

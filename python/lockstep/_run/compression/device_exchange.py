@@ -8,6 +8,7 @@ the first.
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -17,7 +18,7 @@ import torch.distributed as dist
 
 from ..._base import torch_private
 from ..._base.compression_plan import CompressionPlan
-from .codecs import Normalised, Tensors, TwoShot, make_codec
+from .codecs import Codec, Normalised, Tensors, TwoShot, make_codec
 from .own_codec import OwnCodec
 from .ranks import Ranks
 
@@ -81,13 +82,15 @@ class DeviceExchange:
                 OwnCodec(ranks, each, plan.on_device[name])
                 if name == "own"
                 else make_codec(name, plan.on_device[name], ranks, each)
-                for name, each in _divide(plan, buckets, ranks.size)
+                for name, each in self._divide(plan, buckets, ranks.size)
             ]
             self.normalised = [each for each in self.parts if isinstance(each, Normalised)]
             for part in self.normalised:
                 part.continue_from(earlier or {})
         self.has_state = any(part.state for part in self.parts)
         self.notes = {note for part in self.parts for note in part.notes}
+
+    _divide = staticmethod(_divide)
 
     @contextlib.contextmanager
     def _on_own_stream(self) -> Iterator[None]:
@@ -143,3 +146,27 @@ class DeviceExchange:
 
     def free(self) -> None:
         self.parts, self.normalised = [], []
+
+
+class CallExchange(DeviceExchange):
+    """Each bucket is a call of the script's own all-reduce, so they come in any order."""
+
+    @staticmethod
+    def _divide(
+        plan: CompressionPlan, buckets: Sequence[Tensors], ranks: int
+    ) -> Iterator[tuple[str, Tensors]]:
+        return (part for each in buckets for part in _divide(plan, [each], ranks))
+
+    @functools.cached_property
+    def part_of(self) -> dict[str, Codec]:
+        return {name: part for part in self.parts for name in part.sizes}
+
+    def send(self, gradients: Tensors, complete: bool) -> None:
+        """Collective. Averages one bucket. The current stream waits."""
+        with self._on_own_stream():
+            for part in dict.fromkeys(self.part_of[name] for name in gradients):
+                extents = part.average(gradients)
+                if part.state:
+                    part.end_step(extents.isfinite().all())
+        if self.stream is not None:
+            torch.cuda.current_stream(self.stream.device).wait_stream(self.stream)

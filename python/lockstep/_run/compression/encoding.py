@@ -89,7 +89,7 @@ class Operations:
         """Returns the payload of the rotated values / `divisor`, and updates a residual."""
         blocks = values.flat().float().view(-1, BLOCK)
         if isinstance(state, Squares):
-            return normalised.encode(blocks.mul_(1 / divisor), state)
+            return self.encode_normalised(blocks.mul_(1 / divisor), state)
         if self.rotates:
             blocks = (blocks @ rotation(blocks.device)).div_(SIDE)
         return self._feed_back(blocks, divisor, state)
@@ -97,19 +97,28 @@ class Operations:
     def encode_sum(self, rows: Tensor, copies: int, divisor: int, state: State) -> Tensor:
         """Returns the payload of the sum of `copies` payloads / `divisor`; updates a residual."""
         if isinstance(state, Squares):
-            blocks = normalised.decode(rows, copies, state).mul_(1 / divisor)
-            return normalised.encode(blocks, state)
+            blocks = self.decode_normalised(rows, copies, state).mul_(1 / divisor)
+            return self.encode_normalised(blocks, state)
         return self._feed_back(self._blocks(rows, copies), divisor, state)
 
     def decode(self, received: Tensor, copies: int, values: Padded, state: State = None) -> None:
         """Writes the sum of `copies` payloads, rotated back, into `values`, and updates mean
         squares. One payload gives the same bits on every device."""
         if isinstance(state, Squares):
-            blocks = normalised.decode(received, copies, state)
-            normalised.update(blocks, state)
+            blocks = self.decode_normalised(received, copies, state)
+            self.update_squares(blocks, state)
             return values.assign(blocks.view(-1))
         # Adding zero turns -0 into +0, so that no implementation differs in that bit.
         values.assign(self._blocks(received, copies, self.rotates).add_(0.0).view(-1))
+
+    def encode_normalised(self, blocks: Tensor, squares: Squares) -> Tensor:
+        return normalised.encode(blocks, squares)
+
+    def decode_normalised(self, payloads: Tensor, copies: int, squares: Squares) -> Tensor:
+        return normalised.decode(payloads, copies, squares)
+
+    def update_squares(self, blocks: Tensor, squares: Squares) -> None:
+        normalised.update(blocks, squares)
 
     def extents(self, payload: Tensor) -> Tensor:
         """Returns a view of a payload that is finite only if the payload's values are."""

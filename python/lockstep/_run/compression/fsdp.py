@@ -1,4 +1,4 @@
-"""Compresses the gradients of FSDP2 models. Weights are always sent exactly.
+"""Compresses the gradients of FSDP2 models. Its hooks know them without an observation.
 
 With replicas (HSDP), the compressor applies between them, and the reduce-scatter among the shards
 stays exact. Without replicas, it applies to the reduce-scatter.
@@ -37,7 +37,7 @@ class Replicas:
 
     def __init__(self, context: Context, group: Any, model: list[int]) -> None:
         self.average = Average(context, group, self, model=model)
-        self.average.levels.overlaps = False
+        self.average.levels.overlaps, self.average.source = False, "HSDP's all-reduce"
         self.pending = False
         # These are FSDP's records of the parameters, because to_empty() and loading replace the
         # tensors.
@@ -49,13 +49,16 @@ class Replicas:
     def allreduce(self, tensors: list[torch.Tensor], options: Any) -> Any:
         """Defers the all-reduce of a layer. torch.distributed.all_reduce() calls this method."""
         self.pending = True
-        self.average.clock.add(*tensors)
+        self.average.add_transfer(*tensors)
         if self.average.plan.label:
             if options.reduceOp != dist.ReduceOp.AVG:
                 tensors[0].mul_(self.size())  # so that the later average is the sum
             return None
         # Without a compressor from `auto`, the transfer overlaps the pass, on FSDP's own stream.
-        with self.average.clock.blocking(tensors[0].device):
+        with (
+            self.average.clock.blocking(tensors[0].device),
+            self.average.context.groups.own_traffic(),
+        ):
             work = self.average.ranks.group.allreduce(tensors, options)
             if work is not None:
                 work.wait()
@@ -101,8 +104,7 @@ def _obstacle(context: Context, layer: Any, groups: list[private.FsdpGroup]) -> 
         return f"in PyTorch {torch.__version__}; that needs 2.9 or later"
     if first.replicas and any(map(torch_private.gradient_hooks, parameters)):
         return "with an optimizer in the backward pass"
-    names = {*(plan.levels or [plan.name]), *(name for _, name in plan.rules)}
-    if not (first.replicas or names <= plan.on_device.keys() - {"powersgd", "own"}):
+    if not (first.replicas or plan.suits_any_layout):
         return (
             "without replicas, whose reduce-scatter takes only bf16, fp16, int8 or int4, without "
             "stochastic rounding; fsdp.within_nodes=true creates replicas"

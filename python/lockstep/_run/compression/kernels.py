@@ -20,6 +20,7 @@ from torch import Tensor
 
 from ..._base import torch_private
 from .encoding import BLOCK, Operations, Padded, Residual, State
+from .host_kernels import HostKernels
 from .normalised import FILL_BITS, Squares
 from .rotation import SIDE
 
@@ -205,6 +206,8 @@ def fastest(name: str, rotates: bool, device: torch.device) -> tuple[Operations,
 
     Each rank decides alone, because both have the same payloads and decode them to the same bits.
     """
+    if device.type == "cpu":
+        return HostKernels(name, rotates), []
     operations = Operations(name, rotates)
     if operations.half or device.type != "cuda" or torch.version.cuda is None:
         return operations, []

@@ -1,4 +1,4 @@
-"""Compresses the reduce-scatter of FSDP2, tensor by tensor.
+"""Compresses a reduce-scatter, such as that of FSDP2, tensor by tensor.
 
 FSDP passes a layer's gradients as one flat tensor with a row for each rank. A row has that rank's
 shard of each gradient in turn, so a gradient is a range of columns.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import collections
 import functools
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import torch
@@ -20,7 +20,7 @@ from ..._base import torch_private_fsdp as private
 from ..distributed.context import Context
 from . import kernels
 from .average import Average
-from .codecs import share_size
+from .codecs import Tensors, share_size
 from .encoding import BLOCK, Operations, Padded, State
 from .normalised import Squares
 from .ranks import Ranks
@@ -55,6 +55,38 @@ def reduce_scatter(
     Padded(outputs, sizes).assign(total.mul_(factor))
 
 
+def reduce_columns(
+    average: Average,
+    inputs: Tensors,
+    outputs: Tensors,
+    factor: float,
+    sizes: Mapping[str, int] | None = None,
+) -> None:
+    """Collective. Sends each input with its own compressor, and exactly if the audit does not know
+    it. `sizes` can exclude the padding."""
+    plan, ranks, audit = average.plan, average.ranks, average.audit
+    groups = collections.defaultdict(list)
+    for name in inputs:
+        groups[audit.compressors.get(name, "none")].append(name)
+    audited = [name for name in inputs if name in audit.compressors]
+    audit.before({name: inputs[name] for name in audited}, sizes)
+    for compressor, members in groups.items():
+        sent, results = ([tensors[name] for name in members] for tensors in (inputs, outputs))
+        if compressor == "none":
+            shards = results[0].new_empty(sum(map(len, results)))
+            ranks.reduce_scatter(shards, torch.cat(sent, 1).view(-1), dist.ReduceOp.SUM)
+            Padded(results, list(map(len, results))).assign(shards.mul_(factor))
+            continue
+        rotates = bool(plan.on_device[compressor].get("rotate"))
+        operations, notes = kernels.fastest(compressor, rotates, sent[0].device)
+        for text in notes:
+            average.context.note_once(text)
+        is_normalised = compressor in plan.normalised
+        state = Squares(None, int(compressor.removeprefix("int"))) if is_normalised else None
+        reduce_scatter(operations, state, ranks, sent, results, factor)
+    audit.after({name: outputs[name] for name in audited}, factor)
+
+
 class ReduceScatter:
     """Takes the place of FSDP's reduce-scatter in one process group.
 
@@ -64,6 +96,7 @@ class ReduceScatter:
     def __init__(self, context: Context, group: Any, model: list[int]) -> None:
         self.context = context
         self.average = Average(context, group, self, scatters=True, model=model)
+        self.average.source = "FSDP2's reduce-scatter"
         self.parameters: dict[str, Any] = {}  # FSDP's records
         self.records: list[Any] = []  # those of the next call
         self.pending = False
@@ -88,7 +121,7 @@ class ReduceScatter:
         average, records = self.average, self.records
         self.pending, self.records = True, []
         average.exact_bytes += input_tensor.nbytes
-        average.clock.add(input_tensor, share=0.5)
+        average.add_transfer(input_tensor)
         with average.clock.blocking(input_tensor.device), self.context.groups.own_traffic():
             if average.plan.label and records:
                 with torch_private.without_autocast():
@@ -97,39 +130,20 @@ class ReduceScatter:
                 average.ranks.reduce_scatter(output_tensor, input_tensor, op)
 
     def _reduce(self, records: list[Any], output: Tensor, whole: Tensor, op: Any) -> None:
-        """Collective. Sends each gradient with its own compressor."""
-        plan, ranks, audit = self.average.plan, self.average.ranks, self.average.audit
+        ranks, audit = self.average.ranks, self.average.audit
         names = [self.names[id(each)] for each in records]
         sizes, shard_sizes = zip(*map(private.fsdp_sizes, records))
         inputs = dict(zip(names, whole.view(ranks.size, -1).split(shard_sizes, 1)))
         outputs = dict(zip(names, output.split(shard_sizes)))
-        groups = collections.defaultdict(list)
         for name, record, size in zip(names, records, sizes):
             if name not in audit.compressors:
                 audit.include(name, private.fsdp_parameter(record))
-            if size:
-                groups[audit.compressors[name]].append(name)
-            else:
+            if not size:
                 del inputs[name], outputs[name]
         factor = 1 / ranks.size if op == dist.ReduceOp.AVG else 1.0
         if op not in (dist.ReduceOp.AVG, dist.ReduceOp.SUM):  # after set_gradient_divide_factor()
             _, factor = op.__getstate__()  # older releases have no `op.factor`
-        audit.before(inputs, dict(zip(names, sizes)))
-        for compressor, members in groups.items():
-            sent, results = ([tensors[name] for name in members] for tensors in (inputs, outputs))
-            if compressor == "none":
-                shards = output.new_empty(sum(map(len, results)))
-                ranks.reduce_scatter(shards, torch.cat(sent, 1).view(-1), dist.ReduceOp.SUM)
-                Padded(results, list(map(len, results))).assign(shards.mul_(factor))
-                continue
-            rotates = bool(plan.on_device[compressor].get("rotate"))
-            operations, notes = kernels.fastest(compressor, rotates, whole.device)
-            for text in notes:
-                self.context.note_once(text)
-            is_normalised = compressor in plan.normalised
-            state = Squares(None, int(compressor.removeprefix("int"))) if is_normalised else None
-            reduce_scatter(operations, state, ranks, sent, results, factor)
-        audit.after(outputs, factor)
+        reduce_columns(self.average, inputs, outputs, factor, dict(zip(names, sizes)))
         self.stream = torch.cuda.current_stream(whole.device) if whole.is_cuda else None
 
     def after_backward(self) -> None:

@@ -8,7 +8,6 @@ the check that all ranks make the same call.
 
 from __future__ import annotations
 
-import functools
 import os
 import sys
 import threading
@@ -25,7 +24,6 @@ import torch.distributed as dist
 from ..._base import torch_private
 from ..._base.abi import DTYPE_CODES
 from ..._base.group import HOST, U8, Buffer
-from ..._base.library import call_private
 from ..._base.settings import for_library, without
 from ..options import Options
 from .connections import Connection, Connections
@@ -46,9 +44,11 @@ left_to_gloo: set[str] = set()  # the methods that have sent data through it, fo
 class Work(dist.Work):
     """The handle of a collective, as torch.distributed returns it."""
 
-    def __init__(self, timeout_s: float) -> None:
+    def __init__(self, timeout_s: float, device: torch.device | None = None) -> None:
+        """With a GPU as `device`, the current stream waits instead of the host."""
         super().__init__()
-        self.source: torch.futures.Future[Any] = torch.futures.Future()
+        gpus: list[Any] = [device] if device is not None and device.type == "cuda" else []
+        self.source: torch.futures.Future[Any] = torch.futures.Future(devices=gpus)
         self.timeout_s = timeout_s  # 0 means that only the group's timeout applies
 
     def wait(self, timeout: timedelta | None = None) -> bool:
@@ -94,8 +94,12 @@ def _is_autograd(caller: FrameType | None) -> bool:
     return caller is not None and caller.f_globals.get("__name__", "").startswith("torch.autograd")
 
 
+def _buffer(tensor: torch.Tensor) -> Buffer:
+    return Buffer(tensor.data_ptr(), tensor.numel(), DTYPE_CODES[tensor.dtype], HOST)
+
+
 def _numbers(tensor: torch.Tensor) -> Any:
-    return byref(Buffer(tensor.data_ptr(), tensor.numel(), DTYPE_CODES[tensor.dtype], HOST))
+    return byref(_buffer(tensor))
 
 
 def _bytes(tensor: torch.Tensor) -> Any:
@@ -176,10 +180,7 @@ class LockstepBackend(torch_private.Backend):
         tensor = tensors[0]
 
         def start() -> Task:
-            started = c_void_p()
-            self.group.require_active()
-            call_private("start_allreduce", self.group.comm, _numbers(tensor), byref(started))
-            return functools.partial(call_private, "finish", self.group.comm, started)
+            return self.group.start_sum(_buffer(tensor))
 
         # The script's own asynchronous calls wait their turn, because their callbacks may start
         # further collectives. DDP's reducer has no such callback.
@@ -332,7 +333,9 @@ def _gains_over_gloo(options: Options, groups: Groups) -> bool:
     Without MPI, it would only send the same bytes through Gloo. Between single ranks on Ethernet,
     MPI polls its sockets, which takes time from the backward pass if there is no spare core.
     """
-    if without("run", options.settings).items() - {("compress.name", "auto")}:
+    if without("collectives", without("run", options.settings)).items() - {
+        ("compress.name", "auto")
+    }:
         return True
     if options.uses_store:
         return False

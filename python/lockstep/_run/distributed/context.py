@@ -7,13 +7,13 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from ..._base.audit.levels import Findings
+from ..calls.ledger import Ledger
 from ..options import Options
 from ..run_directory import RunDirectory
 from .groups import Groups
 
 # These do not keep the zeros of a gradient.
 NOISY = ("powersgd", "ef_sign", "sign_vote")
-FOR_FSDP1 = "For FSDP1, switch to FSDP2, under Accelerate with `fsdp_version: 2`"
 
 
 @dataclass
@@ -25,6 +25,10 @@ class Context:
     directory: RunDirectory
     stored: Any  # that of ../compression/stored.py
     averages: list[Any] = field(default_factory=list)  # each Average that is not released
+    sums: list[Any] = field(default_factory=list)  # the lanes of ../calls/sums.py
+    gathers: list[Any] = field(default_factory=list)  # those of gathers.py that have begun
+    used_lines: set[str] = field(default_factory=set)  # of collectives.gradients
+    ledger: Ledger = field(default_factory=Ledger)
     findings: Findings = field(default_factory=Findings)
     has_device_exchange: bool = False
     reasons: set[str] = field(default_factory=set)  # those that warn_not_applied() has printed
@@ -34,6 +38,16 @@ class Context:
     @property
     def compresses(self) -> bool:
         return bool(self.options.compression.label) and len(self.groups.everyone) > 1
+
+    @property
+    def label(self) -> str:
+        """Returns the setting that changes the bytes of a step, for messages."""
+        name = self.options.compression.label
+        return "compress.name=auto" if name == "auto" else name or "collectives.lossless"
+
+    def report_ledger(self) -> None:
+        if text := self.ledger.news(self.label):
+            self.directory.note(text)
 
     def finish(self, stopped: bool) -> dict[str, object]:
         """Collective. Reports and stores what the exchanges have done, and returns fields of
@@ -45,7 +59,11 @@ class Context:
             stopped, [state for each in self.averages for state in each.state_dicts()]
         )
         shares = [each.reported for each in self.averages if each.reported and each.plan.label]
-        fields: dict[str, object] = {"compressed_share": shares[-1]} if shares else {}
+        if any(each.is_on for each in self.gathers):
+            self.report_ledger()
+        if self.ledger.reported:
+            shares = [self.ledger.share()]
+        fields = {**self.ledger.summary(), **({"compressed_share": shares[-1]} if shares else {})}
         # Ranks with other shards have audits of their own.
         has_news = self.findings.flagged or self.findings.failure
         for other in filter(
@@ -88,16 +106,34 @@ class Context:
         is_used = self.averages or self.groups.own_loop
         if self.compresses and not (is_used or self.reasons):
             self.warn_not_applied(
-                ": the script uses neither DistributedDataParallel nor FSDP2 on several ranks. "
-                f"{FOR_FSDP1}. If the script all-reduces its gradients itself, leave that to "
-                "DistributedDataParallel or lockstep.DistributedOptimizer"
+                ": the script uses neither DistributedDataParallel nor FSDP2 on several ranks, and "
+                + (
+                    "none of its large all-reduces or reduce-scatters recurs"
+                    if self.options.compression.suits_any_layout
+                    else "other sums take only auto, bf16, fp16, int8, int4 or int2"
+                )
             )
+        if self.options.settings.get("collectives.lossless", "false") != "false":
+            if self.options.lossless and not self.gathers:
+                self.warn_once(
+                    "collectives.lossless is not applied, because no large all-gather or "
+                    "broadcast recurs between nodes, or the job has a synchronisation rule"
+                )
         if is_used:
             self.note_noise(self.options.compression.name)
         if self.options.shards_within_nodes and not self.shards:
             self.warn_once(
                 "fsdp.within_nodes is not applied, because the script does not call "
-                f"torch.distributed.fsdp.fully_shard(). {FOR_FSDP1}"
+                "torch.distributed.fsdp.fully_shard(). For FSDP1, switch to FSDP2, under "
+                "Accelerate with `fsdp_version: 2`"
+            )
+
+    def warn_about_lines(self) -> None:
+        """Warns about the entries of collectives.gradients that have had no effect."""
+        if unused := sorted(set(self.options.gradient_lines) - self.used_lines):
+            self.warn_once(
+                f"collectives.gradients is not applied to {', '.join(unused)}, where no large sum "
+                "has recurred while a compressor was in use"
             )
 
     def is_applied(self) -> bool:
@@ -113,7 +149,7 @@ class Context:
         if key in ("compress.name", "compress.exact_steps"):  # the library gets their results
             return self.is_applied()
         is_of_encoding = key.endswith((".rotate", ".rounding", ".rules", ".min_elements"))
-        return is_of_encoding and any(each.scatters for each in self.averages)
+        return is_of_encoding and any(each.scatters or not each.source for each in self.averages)
 
     def has_warned_about(self, key: str) -> bool:
         """Returns whether a warning that compression is not applied already covers this setting."""

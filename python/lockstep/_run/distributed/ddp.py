@@ -13,12 +13,15 @@ from torch.nn.parallel import DistributedDataParallel
 from ..._base import torch_private
 from ..._base.search import parameters_in
 from .. import patches
+from ..calls.call import calling_line
 from .groups import Groups
 
 # Small buckets let encoding overlap with sending, as under `lockstep train`.
 CPU_BUCKET_MIB = 4
 DEFAULT_BUCKET = None, 25  # Accelerate passes the default of DDP, in MiB
 hooks: weakref.WeakKeyDictionary[DistributedDataParallel, Any] = weakref.WeakKeyDictionary()
+# For the ledger, such as "DDP in train.py:31".
+sources: weakref.WeakKeyDictionary[DistributedDataParallel, str] = weakref.WeakKeyDictionary()
 
 
 def _call_hook(state: Any, bucket: Any) -> Any:
@@ -85,6 +88,7 @@ def install(
             keywords = _with_small_buckets(construct, (model, *arguments), keywords)
         construct(model, *arguments, **keywords)
         models.append(weakref.ref(model))
+        sources[model] = f"DDP in {calling_line()}"
         hook = None if attach is None else attach(model)
         if hook is not None:
             register(model, hook, _call_hook)

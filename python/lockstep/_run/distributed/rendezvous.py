@@ -7,6 +7,7 @@ import contextlib
 import fcntl
 import functools
 import os
+import shlex
 import socket
 import struct
 import threading
@@ -19,6 +20,8 @@ from torch.distributed import PrefixStore, Store as Store, TCPStore  # type: ign
 from ..._base import job
 from ..._base.group import Group
 from ..._base.library import COMMUNICATION, LockstepError
+from ..._base.messages import listing
+from ..._base.settings import without
 from ..._base.torch_private import STORE_FACTORY
 from .. import patches
 from ..hosts.arrival import AGENT_STORE, CLIENT_OPTIONS, STORE_TIMEOUT, Arrival, reach
@@ -223,17 +226,22 @@ def _run_worker(port: int, function: Callable[..., object], *arguments: object) 
     function(*arguments)
 
 
-def _allow_own_workers(port: int, directory: RunDirectory, ranks: int) -> None:
+def _allow_own_workers(port: int, directory: RunDirectory, ranks: int, options: Options) -> None:
     """Lets the workers of torch.multiprocessing choose a store too, and warns of them."""
 
-    def start_own_processes(start: Any, fn: Any, *arguments: Any, **options: Any) -> Any:
+    def start_own_processes(start: Any, fn: Any, *arguments: Any, **keywords: Any) -> Any:
         copies = f", and each of the {ranks} ranks starts its own" if ranks > 1 else ""
+        settings = [f"{key}={value}" for key, value in without("run", options.settings).items()]
+        lost = f", and do not get {listing(settings)}" if settings else ""
+        count = keywords.get("nprocs", arguments[1] if len(arguments) > 1 else 1)
+        command = ["lockstep", "run", "-n", str(count), *(f"--set={e}" for e in settings)]
         directory.note(
             "warning: the script starts processes with torch.multiprocessing. They are not "
-            f"supervised{copies}; to train with them as ranks, call the worker function directly "
-            "with the variables RANK and WORLD_SIZE"
+            f"supervised{lost}{copies}. To train with them as ranks, call the worker function "
+            "directly with the variables RANK and WORLD_SIZE, and use "
+            f"`{shlex.join([*command, *options.command])}`"
         )
-        return start(functools.partial(_run_worker, port, fn), *arguments, **options)
+        return start(functools.partial(_run_worker, port, fn), *arguments, **keywords)
 
     patches.wrap("torch.multiprocessing.start_processes", start_own_processes)
 
@@ -295,5 +303,5 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendez
         os.environ["OMP_NUM_THREADS"] = "1"
         torch.set_num_threads(1)
     _allow_own_port(store.port)
-    _allow_own_workers(store.port, directory, place.size)
+    _allow_own_workers(store.port, directory, place.size, options)
     return store

@@ -20,14 +20,13 @@ from pathlib import Path
 from typing import Any
 
 import torch
-import torch.distributed as dist
 from torch.optim import Optimizer
 
 from ..._base import validation
 from ..._base.group import Group
 from ..._base.relaxed.registry import rules
 from ..._base.run_files import METRICS_FILE, SUMMARY_FILE
-from ..._base.torch_private import group_backend
+from ..._base.torch_private import backend_of
 from ..observers import Observer
 from ..options import Options
 from .input_sizes import InputSizes
@@ -56,18 +55,6 @@ def learning_rate(optimizer: Optimizer) -> float | None:
         except (TypeError, ValueError, RuntimeError):
             return None
     return rate if math.isfinite(rate) else None
-
-
-def backend_of(device: torch.device) -> str:
-    """Returns the name of the backend that serves the default process group on this device, or
-    ""."""
-    if not dist.is_initialized():
-        return ""
-    try:
-        backend = group_backend(dist.group.WORLD, device)
-    except RuntimeError:
-        return str(dist.get_backend())
-    return "lockstep" if type(backend).__name__ == "LockstepBackend" else str(backend.name())
 
 
 class StepLog(Observer):

@@ -8,10 +8,11 @@ from ctypes import c_int64
 from torch.optim import Optimizer
 
 from ..._base.library import library
+from ..._base.torch_private import backend_of
 from ..distributed import backend
 from ..distributed.context import Context
 from ..observers import Observer
-from .step_log import backend_of, device_of
+from .step_log import device_of
 
 UNCOUNTED = -1
 FIRST_STEPS = 2  # these broadcast the model, and are not compressed

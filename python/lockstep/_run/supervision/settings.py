@@ -16,6 +16,7 @@ from ..distributed.context import Context
 from ..observers import Observer
 
 EXPECTED_BY_STEP = 3  # a model to compress exists by then
+LANES_BY_STEP = 12  # the script's own sums have been observed by then
 
 
 class Settings(Observer):
@@ -46,8 +47,10 @@ class Settings(Observer):
                 "but not those of NCCL or Gloo"
             )
 
-    def after_step(self, step: int, optimizer: Optimizer) -> None:
-        if self.is_reported or step < EXPECTED_BY_STEP:
+    def after_step(self, step: int, optimizer: Optimizer | None = None) -> None:
+        context = self.context
+        awaits_lanes = context.sums or "collectives.lossless" in context.options.settings
+        if self.is_reported or step < (LANES_BY_STEP if awaits_lanes else EXPECTED_BY_STEP):
             return
         # A synchronisation rule reads the settings of its exchange at its first outer step.
         has_exchanged = all(each.outer.last_share for each in rules())
@@ -74,6 +77,7 @@ class Settings(Observer):
     def finish(self) -> dict[str, object]:
         """Returns fields of summary.json."""
         unused = self.report() + self.unused_by_rule
+        self.context.warn_about_lines()
         fields: dict[str, object] = {"unused_settings": unused} if unused else {}
         if self.link and "debug.link" not in unused:
             fields["simulated_link"] = self.link

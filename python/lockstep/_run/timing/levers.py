@@ -7,6 +7,7 @@ from typing import Any
 
 from ..._base.relaxed.local_steps import LocalSteps
 from ..._base.relaxed.registry import rules
+from ..calls.ledger import BUFFERS, GRADIENTS, OTHER, WEIGHTS
 from ..distributed import nccl_sockets, sharding
 from ..distributed.context import Context
 from ..distributed.groups import ranks_per_node
@@ -46,13 +47,13 @@ def _for_rule(rule: LocalSteps, compresses: bool, is_on_gpu: bool) -> list[str]:
     return advice
 
 
-def _for_ddp(context: Context, is_on_gpu: bool) -> list[str]:
+def _for_ddp(context: Context, is_on_gpu: bool, takes_rule: bool) -> list[str]:
     """Returns the advice for DDP, with a rule only if the compressors are used up."""
     nodes, plan = len(set(context.nodes())), context.options.compression
     if plan.name in MILD:  # within a node of CPUs, the verdict adds a compressor that it has timed
         return [AUTO] if nodes > 1 or (is_on_gpu and not plan.label) else []
     advice = []
-    if nodes > 1 and ranks_per_node(context.nodes()):
+    if takes_rule and nodes > 1 and ranks_per_node(context.nodes()):
         groups = "" if nodes == 2 else f" --set sync.hybrid.groups={nodes}"
         advice.append(
             f"--set preset=across_sites{groups} exchanges the model between nodes only every 8 "
@@ -61,16 +62,36 @@ def _for_ddp(context: Context, is_on_gpu: bool) -> list[str]:
     return advice
 
 
+def _for_largest_kind(context: Context, kind: str) -> list[str]:
+    """Returns the advice for bytes that neither DDP nor FSDP2 sums."""
+    options, has_nodes = context.options, len(set(context.nodes())) > 1
+    if kind == GRADIENTS:
+        return [] if options.compression.label else [AUTO]
+    advice = []
+    if kind in (WEIGHTS, BUFFERS) and has_nodes and not options.lossless:
+        advice.append(
+            "--set compress.name=auto sends only their changes, and compresses the gradients; "
+            "collectives.lossless=auto alone keeps the results exact"
+        )
+    if kind == BUFFERS:
+        advice.append("if they are constant, pass broadcast_buffers=False to DDP")
+    return advice + (["call it less often, or on less data"] if kind == OTHER else [])
+
+
 def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -> str:
     """Returns clauses for the remedy, or an empty string. `parameters` are the optimizer's."""
     is_on_gpu = any(each.is_cuda for each in parameters)
-    advice = []
+    advice, kinds = [], [*context.ledger.by_kind()] or [GRADIENTS]
     if rule := next(iter(rules()), None):
         advice = _for_rule(rule, bool(context.options.compression.label), is_on_gpu)
-    elif has_plain_ddp:
-        advice = _for_ddp(context, is_on_gpu)
+    elif has_plain_ddp and kinds[0] == GRADIENTS:
+        advice = _for_ddp(context, is_on_gpu, takes_rule=WEIGHTS not in kinds)
     elif sharded := [each for each in parameters if hasattr(each, "device_mesh")]:
         advice = _for_fsdp(context, sharded)
+    elif context.ledger.entries:
+        advice = _for_largest_kind(context, kinds[0])
+    if context.ledger.entries and not (has_plain_ddp and kinds == [GRADIENTS]):
+        advice.insert(0, f"a step sends {context.ledger.text()}")
     if is_on_gpu and len(set(context.groups.hosts)) > 1:
         advice.append(nccl_sockets.ADVICE)
     return "; ".join(advice)

@@ -21,6 +21,7 @@ from ..._base.library import ask_private, call_private
 from ..._base.search import parameters_in
 from ..._base.relaxed.registry import rules
 from ..._base.torch_private import ddp_comm_hooks
+from ..calls.ledger import OTHER
 from ..distributed import ddp
 from ..distributed.context import Context
 from ..nonfinite.observations import Observations
@@ -183,6 +184,12 @@ class Monitor(Observer):
         fields = self._update(last=True, prints=prints)
         return {**fields, "compression_levels": self.levels} if self.levels else fields
 
+    def _sends_model(self) -> bool:
+        """Returns whether the calls outside the passes exchange gradients or weights."""
+        largest = self.communication.ledger.entries[:1]
+        is_own = any(e.kind != OTHER and e.source not in ddp.sources.values() for e in largest)
+        return is_own or any(rules())
+
     def _log_history(self) -> None:
         if self.history is not None:
             self.history.add(self.levels, self.restart.latest_save())
@@ -205,7 +212,7 @@ class Monitor(Observer):
             knows_forward=FORWARD in self.phases.seen,
             knows_backward=BACKWARD in self.phases.seen,
             knows_wait=knows_wait or self.ranks == 1,
-            own_collectives=self.timeline.own_wait_lead_s > 0 and not any(rules()),
+            own_collectives=self.timeline.own_wait_lead_s > 0 and not self._sends_model(),
             workers=int(self.phases.training_loader[1]),
             failed=bool(self.timeline.failure),
             status={**self.status, **self.progress.status(), "step": self.directory.step},

@@ -7,6 +7,7 @@ was queued before it marks the start of that wait.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import gc
 import weakref
@@ -31,11 +32,9 @@ from .timeline import BACKWARD, FORWARD, GARBAGE, OPTIMIZER, OWN_WAIT, WAIT, Tim
 # Most collectives wait in Work.wait(). NCCL runs the synchronous ones on the caller's stream
 # instead.
 WAITING_CALLS = (
-    "torch.distributed.Work.wait",
-    *(f"{patches.GROUP}.{name}" for name in patches.COLLECTIVES),
-    f"torch.distributed.{torch_private.BROADCAST_BUFFERS}",
+    *(f"{patches.GROUP}.{name}" for name in patches.COLLECTIVES + patches.SHARDING_COLLECTIVES),
+    patches.BROADCAST_BUFFERS,
 )
-SHARDING_CALLS = tuple(f"{patches.GROUP}.{name}" for name in patches.SHARDING_COLLECTIVES)
 OLDEST_GENERATION = 2
 
 
@@ -80,9 +79,10 @@ class Waits:
         gc.callbacks.append(self._on_garbage)
         if self.ranks == 1:
             return
-        for name in WAITING_CALLS:
-            patches.install(name, self._timed)
-        for name in (*WAITING_CALLS[1:], *SHARDING_CALLS) if self.gpu.stream is not None else ():
+        for name in *patches.WAITS, *WAITING_CALLS:
+            with contextlib.suppress(AttributeError):  # releases differ in their names
+                patches.install(name, self._timed)
+        for name in WAITING_CALLS if self.gpu.stream is not None else ():
             precede_collective(name, self._mark_collective)
         backend.Work.wait = self._timed(backend.Work.wait)  # type: ignore[method-assign]
         Group.attempt = self._timed(Group.attempt)  # type: ignore[method-assign]

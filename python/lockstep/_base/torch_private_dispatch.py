@@ -1,0 +1,55 @@
+"""The private names of PyTorch's dispatcher that Lockstep uses. See torch_private.py."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from .torch_private import TorchDispatchMode, compiled_wrapper_class, uncompiled
+
+FUNCTIONAL = "_c10d_functional"
+
+
+def written_arguments(operator: Any) -> list[tuple[int, str]]:
+    """Returns the position and the name of each argument that an operator modifies."""
+    arguments = enumerate(getattr(getattr(operator, "_schema", None), "arguments", ()))
+    return [(i, each.name) for i, each in arguments if each.alias_info and each.alias_info.is_write]
+
+
+def can_observe() -> bool:
+    """Returns whether a dispatch mode would leave compiled functions as they are."""
+    return hasattr(TorchDispatchMode, "ignore_compile_internals") or not compiled_wrapper_class()
+
+
+def functional_group(name: object) -> Any:
+    """Returns the process group that the argument of a functional collective stands for."""
+    if isinstance(name, torch.ScriptObject):
+        return dist.ProcessGroup.unbox(name)
+    return dist.distributed_c10d._resolve_process_group(name) if isinstance(name, str) else name  # type: ignore[arg-type]
+
+
+def precede_functional_collectives(kernels: Mapping[str, Callable[..., Any]]) -> Any:
+    """Passes each call of these operators to a kernel, whose first argument executes it. Returns
+    what remove_kernels() takes. It does nothing before PyTorch 2.4."""
+    library: Any = torch.library.Library(FUNCTIONAL, "IMPL")  # type: ignore[no-untyped-call]
+    key = torch._C.DispatchKey.BackendSelect
+
+    def kernel_of(operator: Any, kernel: Callable[..., Any]) -> Callable[..., Any]:
+        def call(keys: Any, *arguments: Any, **keywords: Any) -> Any:
+            own = functools.partial(operator.redispatch, keys.remove(key), *arguments, **keywords)
+            return kernel(own, *arguments, **keywords)
+
+        return uncompiled(call)
+
+    for name, kernel in kernels.items() if torch.__version__ >= "2.4" else ():
+        if operator := getattr(getattr(torch.ops, FUNCTIONAL), name, None):
+            library.impl(name, kernel_of(operator.default, kernel), key.name, with_keyset=True)
+    return library
+
+
+def remove_kernels(library: Any) -> None:
+    library._destroy()

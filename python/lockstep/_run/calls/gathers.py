@@ -1,0 +1,181 @@
+"""Sends only the changes of the all-gathers and broadcasts of a group that spans several nodes.
+
+Every receiver gets the sender's bits. A thread of the lane executes the calls in order, on its own
+connection and through host memory, so that an asynchronous one overlaps with the computation.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+from collections.abc import Sequence
+from ctypes import byref, c_int64
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+
+from ..._base.auto_compression import EXACT, Choice
+from ..._base.library import call_private
+from ..._base.settings import for_library, without
+from ..compression.average import PATIENT
+from ..distributed.backend import Work
+from ..distributed.context import Context
+from ..distributed.worker import Entry, Task, Worker
+from .call import BROADCAST, Call
+from .copies import BLOCK, Copies, new_bytes
+from .lane import Lane, Marks
+from .ledger import KEPT_STEPS
+
+SETTING = "collectives.lossless"
+ON = "int8"  # the controller's second level
+USUAL_SHARE = 0.3  # of the bytes, until it is measured; that of bf16 weights in pretraining
+MEMORY_SHARE = 0.5  # of a node's free memory; the rest is for the script's checkpoints and loaders
+FILLING_ROUNDS = 2  # in which there may be no copy yet
+ALIGNMENT = 16  # the size of the largest data type
+
+
+def _layout(tensors: Sequence[Tensor]) -> tuple[list[int], int]:
+    """Returns where each tensor begins in a source's bytes, and their padded size."""
+    sizes = (each.nbytes + -each.nbytes % ALIGNMENT for each in tensors)
+    *starts, end = itertools.accumulate(sizes, initial=0)
+    return starts, end + -end % BLOCK
+
+
+def _views(data: Tensor, tensors: Sequence[Tensor]) -> list[Tensor]:
+    pairs = zip(_layout(tensors)[0], tensors)
+    return [data[at : at + each.nbytes].view(each.dtype).view(each.shape) for at, each in pairs]
+
+
+class Gathers(Lane):
+    def __init__(self, context: Context, group: Any, marks: Marks) -> None:
+        super().__init__(context, group, marks)
+        self.hosts = [context.nodes()[each] for each in self.members]
+        self.rounds_on = 0
+        # This round's bytes with and without the lane, and the values of one source.
+        self.sent = self.exact = self.values = 0.0
+        self.share = USUAL_SHARE
+        self.device = torch.device("cpu")
+        self.stream: Any = None
+
+    def begin(self) -> None:
+        groups, rank = self.context.groups, self.group.rank()
+        settings = {**PATIENT, **without("compress", for_library(self.context.options.settings))}
+        self.deciders = groups.connect(self.members, settings, name="changes")
+        link = groups.connect(self.members, settings)
+        neighbours = [e for e, host in zip(self.members, self.hosts) if host == self.hosts[rank]]
+        node = groups.connect(neighbours, PATIENT) if len(neighbours) > 1 else None
+        for each in filter(None, (link, node)):
+            each.prepare_for_thread()
+        self.copies, self.worker = Copies(link, node, self.hosts), Worker(groups)
+        setting = "auto" if self.context.options.lossless == "auto" else ON
+        self.choice = Choice(setting, self.deciders, self._probe, lambda _: None)
+        self.context.gathers.append(self)
+        self._find_room()
+
+    @property
+    def is_on(self) -> bool:
+        return self.choice is not None and self.choice.name == ON
+
+    def _probe(self, values: Tensor) -> Any:
+        return dist.all_reduce(values, group=self.group, async_op=True)
+
+    def _find_room(self) -> None:
+        """Collective. Gives each source an equal part of the memory of the fullest node."""
+        groups, free = self.context.groups, c_int64()
+        ranks = groups.hosts.count(groups.hosts[groups.world.place.rank])
+        limit = c_int64(int(self.context.options.memory_gib * 2**30))
+        call_private("free_memory", limit, ranks, byref(free))
+        claims = ranks * len(self.copies.held) * len(self.context.gathers)
+        own = int(MEMORY_SHARE * max(free.value, 0)) // claims
+        self.copies.room = min(self.deciders.gather_integers(own, "room for copies"))
+
+    def _submit(self, task: Task, outputs: list[Tensor], is_async: bool) -> Work:
+        work = Work(0)
+        self.worker.submit(Entry(task, outputs, work.source, False), is_async, None)
+        return work
+
+    def _costs(self) -> list[dict[str, Any]]:
+        return [*EXACT, {"share": self.share, "cpu_values": self.values, "overlaps": False}]
+
+    def end_round(self) -> int:
+        assert self.choice is not None
+        was_on, copies = self.is_on, self.copies
+        with self.waiting(self.device):
+            self._submit(lambda: None, [], False).wait()  # for the earlier calls
+        is_filled = self.rounds_on >= FILLING_ROUNDS
+        if is_filled:
+            sent, exact = self.deciders.sum_floats([self.sent, self.exact], "changes")
+            self.share = min(max(sent / exact, 0.001), 1)  # the controller divides by it
+            self._report()
+        self.choice.end_step(self._costs, is_filled or not was_on)
+        self.rounds_on = self.rounds_on + 1 if self.is_on and was_on else 0
+        copies.end_round(keeps=self.is_on)
+        self.sent = self.exact = self.values = copies.lacking = 0
+        if self.is_on and not was_on:
+            self._find_room()
+            self._say("sends only the changes of gathered and broadcast tensors, without loss")
+        elif was_on and not self.is_on:
+            self._say("sends gathered and broadcast tensors whole again, which is no slower")
+        return self.idle_rounds()
+
+    def _say(self, text: str) -> None:
+        self.context.directory.note(f"{self.context.label} {text}")
+
+    def _report(self) -> None:
+        if self.copies.lacking:
+            self.context.note_once(
+                f"{SETTING} keeps as many copies as fit in half of the free host memory, and sends "
+                "the other tensors whole"
+            )
+        if self.copies.repairs:
+            self.context.warn_once(f"{SETTING} has replaced a damaged copy; check the host memory")
+        measured = self.rounds_on - FILLING_ROUNDS
+        if measured >= KEPT_STEPS and measured & (measured - 1) == 0:
+            self.context.report_ledger()
+
+    def serve(self, call: Call) -> Work | None:
+        if self.choice is None:
+            return None
+        self.device = call.device
+        self.choice.clock.add(*call.tensors, share=0.5)
+        self.exact += call.exact_bytes
+        self.values += sum(each.numel() for each in call.tensors) / len(self.members)
+        if not (self.is_on and call.is_regular):
+            return None
+        ready = None
+        if call.device.type == "cuda":
+            self.stream = self.stream or torch.cuda.Stream(call.device)
+            ready = torch.cuda.current_stream(call.device).record_event()
+        task = functools.partial(self._gather, call, ready, self.marks.events)
+        with self.waiting(call.device):
+            return self._submit(task, call.tensors, call.is_async)
+
+    def _gather(self, call: Call, ready: Any, event: int) -> None:
+        """Collective, on the lane's thread. Ends once the results are in the caller's tensors."""
+        rank, ranks, before = self.group.rank(), len(self.members), self.copies.sent
+        with torch.cuda.stream(self.stream) if ready else contextlib.nullcontext():
+            if ready:
+                self.stream.wait_event(ready)
+            rows = list(zip(*map(call.rows, range(len(call.wholes)))))
+            if call.collective == BROADCAST:
+                rows = [rows[0] if each == call.root else () for each in range(ranks)]
+            sizes = [_layout(each)[1] for each in rows]
+            data = new_bytes(sizes[rank]).zero_()
+            for view, part in zip(_views(data, rows[rank]), call.parts):
+                view.view(part.shape).copy_(part)
+            width = 4 if max(call.parts, key=lambda each: each.nbytes).itemsize >= 4 else 2
+            for source, shared in self.copies.share(data, sizes, width, event).items():
+                for row, view in zip(rows[source], _views(shared, rows[source])):
+                    row.copy_(view)
+            for whole, own in zip(call.wholes, zip(*rows)):
+                if isinstance(whole, Tensor) and not whole.is_contiguous():
+                    whole.data.copy_(torch.cat(own).view(whole.shape))
+            if ready:
+                self.stream.synchronize()
+        # In a ring, a rank sends as much as its node does. Here, the ranks of a node divide that.
+        senders = 1 if call.collective == BROADCAST else len(self.copies.neighbours)
+        call.entry.counted += senders * (self.copies.sent - before)
+        self.sent += senders * (self.copies.sent - before)

@@ -1,0 +1,263 @@
+"""Sees each collective of the script, counts it in the ledger, and offers it to its lane.
+
+torch.distributed's functions all end in a method of ProcessGroup. Functional collectives, which
+compiled code and DTensors use, are operators, and DDP sends from C++.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import weakref
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+from torch.nn.parallel import DistributedDataParallel
+from torch.optim import Optimizer
+
+from ..._base import torch_private
+from ..._base.search import parameters_in
+from ..._base.stepping import is_capturing
+from .. import patches
+from ..compression.average import COMPRESSIBLE
+from ..distributed import ddp
+from ..distributed.context import Context
+from ..observers import Observer
+from . import functional
+from .call import (
+    ALL_GATHER,
+    ALL_REDUCE,
+    ALL_TO_ALL,
+    BROADCAST,
+    REDUCE_SCATTER,
+    SEND,
+    TO_ROOT,
+    Call,
+    tensors_in,
+)
+from .gathers import Gathers
+from .lane import LARGE_BYTES, Lane, Marks
+from .ledger import BUFFERS, GRADIENTS, OTHER, WEIGHTS
+from .passes import Passes
+from .sums import Sums
+
+# For each method: its collective, and the positions of the wholes and of the parts.
+METHODS = {
+    **dict.fromkeys(("allreduce", "allreduce_coalesced"), (ALL_REDUCE, 0, 0)),
+    **dict.fromkeys(patches.REDUCE_SCATTERS, (REDUCE_SCATTER, 1, 0)),
+    **dict.fromkeys(patches.ALL_GATHERS, (ALL_GATHER, 0, 1)),
+    **dict.fromkeys(("all_to_all_single", "alltoall_base", "alltoall"), (ALL_TO_ALL, 1, 0)),
+    "broadcast": (BROADCAST, 0, 0),
+    "reduce": (TO_ROOT, 0, 0),
+    "gather": (TO_ROOT, 1, 1),
+    "send": (SEND, 0, 0),
+}
+SUMS = ALL_REDUCE, REDUCE_SCATTER
+Backend = Callable[[], Any]  # executes a call as PyTorch would
+
+
+def _call_of(name: str, group: Any, arguments: tuple[Any, ...], options: Any) -> Call:
+    collective, whole, part = METHODS[name]
+    wholes = arguments[whole] if isinstance(arguments[whole], list) else [arguments[whole]]
+    call = Call(collective, group, wholes, tensors_in(arguments[part]))
+    call.averages = collective in SUMS and getattr(options, "reduceOp", None) == dist.ReduceOp.AVG
+    call.root, call.is_async = getattr(options, "rootRank", 0), getattr(options, "asyncOp", True)
+    return call
+
+
+def _is_ordinary(collective: str, options: Any) -> bool:
+    """Returns whether a lane can do what these options of a method ask for."""
+    if collective in SUMS:
+        reduction = getattr(options, "reduceOp", None)
+        return reduction is not None and any(
+            reduction == each for each in (dist.ReduceOp.SUM, dist.ReduceOp.AVG)
+        )
+    return collective == ALL_GATHER or (collective == BROADCAST and hasattr(options, "rootRank"))
+
+
+class Interception(Observer):
+    def __init__(
+        self, context: Context, models: list[weakref.ref[DistributedDataParallel]]
+    ) -> None:
+        self.context, self.ledger, self.models = context, context.ledger, models
+        self.own = context.groups.own
+        self.marks = Marks()
+        self.lanes: dict[tuple[Any, str], Lane | None] = {}
+        self.passes = Passes(self.marks, context.sums, self._end_step)
+        self.in_flight: set[tuple[Lane, torch.device]] = set()  # those of this step's Works
+        self.batching: set[Any] = set()  # the groups whose backend defers all calls
+        self.operators = functional.Operators(self)
+        self.compresses = self.has_lanes = self.is_installed = False
+        self.on_step: Callable[[int], None] = lambda _: None  # if there is no optimizer
+
+    def install(self) -> None:
+        """Wraps the calls, unless there is nothing to count or to serve."""
+        options, plan = self.context.options, self.context.options.compression
+        self.compresses = self.context.compresses and plan.suits_any_layout
+        self.has_lanes = self.compresses or bool(options.lossless)
+        if len(self.context.groups.everyone) == 1 or not (self.has_lanes or options.measures):
+            return
+        self.is_installed = True
+        for name in METHODS:
+            with contextlib.suppress(AttributeError):  # releases differ in their names
+                patches.install(f"{patches.GROUP}.{name}", functools.partial(self._method, name))
+        patches.wrap(patches.BROADCAST_BUFFERS, self._broadcast_buffers, torch_private.uncompiled)
+        patches.precede(patches.DDP_PASS, self._count_ddp, torch_private.uncompiled)
+        patches.wrap("torch.autograd.backward", self.passes.backward, torch_private.uncompiled)
+        if self.has_lanes:
+            self.operators.register()
+            patches.precede(patches.BATCH_START, lambda group, *_: self.batching.add(group))
+            patches.precede(patches.BATCH_END, lambda group, *_: self.batching.discard(group))
+            for name in patches.WAITS:
+                patches.install(name, self._wait)
+
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
+        self.passes.has_optimizer = True
+        if self.is_installed:
+            self._end_step()
+
+    def _end_step(self) -> None:
+        marks, context = self.marks, self.context
+        marks.steps, marks.events, marks.has_gradients = marks.steps + 1, marks.events + 1, False
+        self.in_flight.clear()
+        is_changed = any(each.plan.label for each in context.averages)
+        is_changed = is_changed or any(each.is_on for each in context.gathers)
+        # The verdict reads the ledger in the steps that are powers of two, so those before count.
+        is_sampled = (marks.steps + 1) & (marks.steps + 2) == 0
+        counts = context.directory.rank == 0 and not context.groups.own_loop
+        self.ledger.end_step(counts and (is_changed or is_sampled))
+        if not self.has_lanes:  # an operator in Python takes as long as a small collective
+            self.operators.register() if self.ledger.is_counting else self.operators.remove()
+        if not self.passes.has_optimizer:
+            self.on_step(marks.steps)
+
+    def lane_of(self, group: Any, collective: str, wholes: Any) -> Lane | None:
+        """Counts a call in its lane, and returns that if it wants to see the call."""
+        tensors = tensors_in(wholes)
+        if not tensors or any(each.layout != torch.strided for each in tensors):
+            return None
+        if sum([each.nbytes for each in tensors]) < LARGE_BYTES or group in self.batching:
+            return None
+        kind = collective if collective in SUMS else WEIGHTS
+        if (kind != WEIGHTS and tensors[0].dtype not in COMPRESSIBLE) or is_capturing():
+            return None
+        if (group, kind) not in self.lanes:
+            self.lanes[group, kind] = self._new_lane(group, kind)
+        if (lane := self.lanes[group, kind]) is not None:
+            lane.calls += 1
+        return lane if lane is not None and lane.calls >= lane.wakes else None
+
+    def _new_lane(self, group: Any, kind: str) -> Lane | None:
+        context = self.context
+        if group not in torch_private.group_names() or group.size() == 1:
+            return None
+        if not context.groups.has_torch_ranks():
+            return None
+        if kind == WEIGHTS:
+            nodes = {context.nodes()[each] for each in dist.get_process_group_ranks(group)}
+            is_wanted = context.options.lossless and len(nodes) > 1
+            return Gathers(context, group, self.marks) if is_wanted else None
+        # A script's own DDP hook has chosen its own format, and sends from callbacks.
+        if not self.compresses or any(map(torch_private.ddp_comm_hooks, ddp.alive(self.models))):
+            return None
+        context.sums.append(Sums(context, group, self.marks, kind))
+        return context.sums[-1]  # type: ignore[no-any-return]
+
+    def kind_of(self, call: Call) -> str:
+        """Returns the kind of a call's bytes. Unless a lane has observed it, that follows from its
+        place in the step; nothing is rounded for that reason."""
+        tensors = (*call.tensors, *call.parts)
+        is_computed = any(each.grad_fn is not None for each in tensors)
+        if call.collective in (ALL_GATHER, BROADCAST):
+            return WEIGHTS if tensors[0].is_floating_point() and not is_computed else OTHER
+        is_sum = call.collective in (*SUMS, TO_ROOT) and tensors[0].is_floating_point()
+        follows_pass = self.marks.has_gradients or not self.passes.has_optimizer
+        is_other = is_computed or tensors[0].numel() == 1 or call.line in self.ledger.not_gradients
+        return GRADIENTS if is_sum and follows_pass and not is_other else OTHER
+
+    def run(self, call: Call, lane: Lane | None, backend: Backend, kind: str = "") -> Any:
+        """Collective. Returns the Work of the call, from its lane or else from `backend`."""
+        if self.ledger.is_counting and call.tensors and call.group.size() > 1:
+            source = f"{call.collective} in {call.line}"
+            call.entry = self.ledger.add(kind or self.kind_of(call), source, call.exact_bytes)
+        work = None
+        if lane is not None:
+            with self.context.groups.own_traffic():
+                lane.enter(call)
+                work = lane.serve(call) if lane.calls >= lane.wakes else None
+            self.in_flight.add((lane, call.device))
+        if work is not None:
+            return work
+        if call.entry.source:
+            call.entry.counted += call.exact_bytes
+        if lane is None:
+            return backend()
+        with lane.waiting(call.device), self.context.groups.own_traffic():
+            return backend()
+
+    @property
+    def is_watching(self) -> bool:
+        """Returns whether the current call may matter. Lockstep's own calls do not."""
+        is_wanted = self.has_lanes or self.ledger.is_counting
+        return is_wanted and not hasattr(self.own, "is_sending")
+
+    def _method(self, name: str, method: Callable[..., Any]) -> Any:
+        collective, whole, part = METHODS[name]
+
+        @functools.wraps(method)
+        def intercepted(group: Any, /, *arguments: Any, **keywords: Any) -> Any:
+            # pybind11 requires a direct call for a subclass in Python.
+            is_ours = type(group) is dist.ProcessGroup and len(arguments) > max(whole, part)
+            if not (is_ours and self.is_watching):
+                return method(group, *arguments, **keywords)
+            options, lane = keywords.get("opts", arguments[-1]), None
+            if self.has_lanes and _is_ordinary(collective, options):
+                lane = self.lane_of(group, collective, arguments[whole])
+            if lane is None and not self.ledger.is_counting:
+                return method(group, *arguments, **keywords)
+            backend = functools.partial(method, group, *arguments, **keywords)
+            return self.run(_call_of(name, group, arguments, options), lane, backend)
+
+        return torch_private.as_override(intercepted)
+
+    def _broadcast_buffers(
+        self, broadcast: Any, group: Any, tensors: list[Tensor], size: int, src: int = 0
+    ) -> None:
+        backend = functools.partial(broadcast, group, tensors, size, src)
+        if not (self.is_watching and isinstance(group, dist.ProcessGroup)):
+            return backend()  # type: ignore[no-any-return]
+        lane = self.lane_of(group, BROADCAST, tensors) if self.has_lanes else None
+        work = self.run(Call(BROADCAST, group, tensors, tensors, root=src), lane, backend, BUFFERS)
+        if work is not None:
+            work.wait()
+
+    def _count_ddp(self, reducer: object, *_: object) -> None:
+        """Counts the gradients that DDP will all-reduce without a hook."""
+        for model in ddp.alive(self.models) if self.ledger.is_counting else ():
+            has_hook = model in ddp.hooks or torch_private.ddp_comm_hooks(model)
+            if model.reducer is reducer and not has_hook:
+                trained = [each for each in parameters_in(model).values() if each.requires_grad]
+                size = Call(ALL_REDUCE, model.process_group, trained, trained).exact_bytes
+                self.ledger.add(GRADIENTS, ddp.sources[model], size, size)
+
+    @contextlib.contextmanager
+    def waiting(self) -> Iterator[None]:
+        """Times a wait for the lanes that may have a call in flight."""
+        with contextlib.ExitStack() as timers:
+            for lane, device in list(self.in_flight) if self.is_watching else ():
+                timers.enter_context(lane.waiting(device))
+            timers.enter_context(self.context.groups.own_traffic())
+            yield
+
+    def _wait(self, wait: Callable[..., Any]) -> Any:
+        @functools.wraps(wait)
+        def timed(*arguments: Any, **keywords: Any) -> Any:
+            if not self.in_flight:
+                return wait(*arguments, **keywords)
+            with self.waiting():
+                return wait(*arguments, **keywords)
+
+        return torch_private.as_override(timed)

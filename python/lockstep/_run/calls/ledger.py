@@ -1,0 +1,104 @@
+"""Counts the bytes that the first rank sends in a step, by their kind and by the line that sends
+them. Every share of the bytes that a script's run reports comes from here."""
+
+from __future__ import annotations
+
+import collections
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+
+GRADIENTS, WEIGHTS, BUFFERS, OTHER = "gradients", "weights", "buffers", "other"
+KEPT_STEPS = 3  # their median ignores a step with an evaluation
+NEGLIGIBLE = 0.02  # a kind with this share of the bytes is not worth a word
+
+
+@dataclass
+class Entry:
+    kind: str
+    source: str  # such as "all-reduce in train.py:52"
+    exact: float = 0  # the bytes without a setting
+    counted: float = 0
+    share: Callable[[], float] = lambda: 1  # of `counted`, if an exchange knows it only later
+
+    @property
+    def sent(self) -> float:
+        return self.counted * self.share()
+
+
+def _amount(size: float) -> str:
+    power = min(int(math.log10(max(size, 1)) / 3), 3)
+    return f"{size / 1000**power:.3g} {('bytes', 'kB', 'MB', 'GB')[power]}"
+
+
+class Ledger:
+    """Only some steps are counted, unless Lockstep changes the traffic."""
+
+    def __init__(self) -> None:
+        self.is_counting = False
+        self.open: dict[tuple[str, str], Entry] = {}
+        self.steps: collections.deque[list[Entry]] = collections.deque(maxlen=KEPT_STEPS)
+        self.not_gradients: set[str] = set()  # the lines of sums that were seen to have none
+        self.reported = 0.0  # the share of the bytes in the log
+
+    def add(self, kind: str, source: str, exact: float, counted: float = 0) -> Entry:
+        """Adds bytes to an entry of this step, and returns it."""
+        entry = self.open.setdefault((kind, source), Entry(kind, source))
+        entry.exact += exact
+        entry.counted += counted
+        return entry
+
+    def end_step(self, counts_next: bool) -> None:
+        if self.is_counting and any(each.exact for each in self.open.values()):
+            self.steps.append(list(self.open.values()))
+        self.is_counting, self.open = counts_next, {}
+
+    @property
+    def entries(self) -> list[Entry]:
+        """Returns those of a recent, typical step, with the largest first."""
+        steps = sorted(self.steps, key=lambda step: sum(each.sent for each in step))
+        step = steps[(len(steps) - 1) // 2] if steps else []
+        return sorted(step, key=lambda each: each.sent, reverse=True)
+
+    def by_kind(self) -> dict[str, float]:
+        """Returns the bytes of each kind that matters, with the largest first."""
+        sizes: dict[str, float] = collections.defaultdict(float)
+        for each in self.entries:
+            sizes[each.kind] += each.sent
+        least = NEGLIGIBLE * sum(sizes.values())
+        kinds = sorted(sizes, key=sizes.__getitem__, reverse=True)
+        return {kind: sizes[kind] for kind in kinds if sizes[kind] >= least}
+
+    def source_of(self, kind: str) -> str:
+        return next((each.source for each in self.entries if each.kind == kind), "")
+
+    def is_only(self, source: str) -> bool:
+        """Returns whether all other sources are negligible, as before the first count."""
+        others = sum(each.sent for each in self.entries if each.source != source)
+        return others <= NEGLIGIBLE * sum(each.sent for each in self.entries)
+
+    def share(self) -> float:
+        """Returns the share of the exact bytes that a step sends, or 0 before the first count."""
+        exact = sum(each.exact for each in self.entries)
+        return sum(each.sent for each in self.entries) / exact if exact else 0
+
+    def text(self) -> str:
+        """Returns a text such as "gradients 1.2 MB (all-reduce in train.py:52)"."""
+        sizes = self.by_kind().items()
+        return ", ".join(f"{kind} {_amount(size)} ({self.source_of(kind)})" for kind, size in sizes)
+
+    def news(self, label: str) -> str:
+        """Returns a line for the log, or "" if an earlier one still holds."""
+        share = self.share()
+        if math.isclose(share, self.reported, rel_tol=0.1):
+            return ""
+        self.reported = share
+        return f"{label} sends {100 * share:.3g} % of the bytes of an exact step: {self.text()}"
+
+    def summary(self) -> dict[str, object]:
+        """Returns fields of summary.json."""
+        rows = [
+            dict(kind=each.kind, source=each.source, exact=int(each.exact), sent=int(each.sent))
+            for each in self.entries
+        ]
+        return {"bytes_per_step": rows} if rows else {}

@@ -1,0 +1,147 @@
+"""Observes where the values of tensors come from, during a few steps.
+
+A gradient is born when autograd delivers it to a parameter. It stays one while operators copy,
+cast, join, pad or scale it, or add another gradient of the same parameter. Any other operator makes
+what it writes unknown. Compiled kernels are invisible here, so witness.py checks the result.
+"""
+
+from __future__ import annotations
+
+import functools
+import gc
+import weakref
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from torch import Tensor, nn
+
+from ..._base import torch_private
+from ..._base.search import parameters_in
+from ..._base.torch_private_dispatch import written_arguments
+from .call import tensors_in
+from .regions import UNKNOWN, ZERO, Regions, Run, merged
+
+CONVERTING = {"clone", "_to_copy", "neg", "nan_to_num"}
+SCALING = {"mul", "div"}
+ADDING = {"add", "sub"}
+ZEROING = {"zero", "zeros", "zeros_like", "new_zeros"}
+UNSCALE = "_amp_foreach_non_finite_check_and_unscale_"  # that of GradScaler
+
+
+@functools.cache
+def _describe(operator: Any) -> tuple[str, list[tuple[int, str]]]:
+    """Returns an operator's name without the marks of its variants, and its written arguments."""
+    namespace, _, name = str(operator).partition(".")
+    written = written_arguments(operator)
+    if namespace == "c10d":  # its schemas do not say so
+        return "", [(0, "")]
+    name = name.partition(".")[0] if namespace == "aten" else ""
+    return name if name == UNSCALE else name.removeprefix("_foreach_").removesuffix("_"), written
+
+
+def _member(argument: Any, index: int) -> Any:
+    """Returns what a foreach operator uses for one of its tensors."""
+    return argument[index] if isinstance(argument, (list, tuple)) else argument
+
+
+def leaves_of(roots: Any) -> Iterator[nn.Parameter]:
+    """Yields the parameters that a backward pass from these tensors reaches."""
+    nodes = [each.grad_fn for each in tensors_in(roots)]
+    seen = set(nodes)
+    while nodes:
+        node = nodes.pop()
+        if isinstance(getattr(node, "variable", None), nn.Parameter):
+            yield node.variable  # type: ignore[union-attr]
+        following = {each for each, _ in getattr(node, "next_functions", ())} - seen
+        seen |= following
+        nodes += following
+
+
+def parameter_names() -> dict[int, str]:
+    """Returns the name of each parameter in the largest model that has it, by its id()."""
+    modules = [each for each in gc.get_objects() if issubclass(type(each), nn.Module)]
+    modules = [each for each in modules if "_modules" in vars(each)]
+    children = {id(e) for module in modules for e in torch_private.own_modules(module).values()}
+    models = sorted((parameters_in(e) for e in modules if id(e) not in children), key=len)
+    return {id(each): name for model in models for name, each in model.items()}
+
+
+class Provenance(torch_private.TorchDispatchMode):
+    """Sees every operator while it is active, and changes none."""
+
+    supports_higher_order_operators = True
+
+    def __init__(self) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self.regions = Regions()
+        self.parameters: weakref.WeakValueDictionary[int, Tensor] = weakref.WeakValueDictionary()
+
+    @classmethod
+    def ignore_compile_internals(cls) -> bool:
+        """Keeps compiled functions compiled."""
+        return True
+
+    def note_gradient(self, parameter: Tensor, gradient: Tensor) -> None:
+        self.parameters[id(parameter)] = parameter
+        self.regions.write(gradient, [Run(gradient.numel(), id(parameter))])
+
+    def __torch_dispatch__(  # type: ignore[no-untyped-def]
+        self, operator, types, args=(), kwargs=None
+    ):
+        keywords = kwargs or {}
+        result = operator(*args, **keywords)
+        name, written = _describe(operator)
+        changed = [
+            args[index] if index < len(args) else keywords.get(key) for index, key in written
+        ]
+        outputs = tensors_in(changed or result)
+        if name == UNSCALE:
+            return result
+        moves = list(self._moves(name, args, keywords, outputs))
+        for each in outputs if changed else ():
+            self.regions.write(each)
+        for target, runs in moves:
+            self.regions.write(target, runs)
+        return result
+
+    def _moves(
+        self,
+        name: str,
+        arguments: Sequence[Any],
+        keywords: Mapping[str, Any],
+        outputs: list[Tensor],
+    ) -> Iterator[tuple[Tensor, list[Run]]]:
+        """Yields the parts of the outputs whose values may be known, with their runs."""
+        read = self.regions.read
+        if name in ("cat", "stack") and outputs[0].numel():
+            inputs = [each for each in arguments[0] if each.numel()]
+            if any(run.source > ZERO for each in inputs for run in read(each)):
+                axis = arguments[1] if len(arguments) > 1 else 0
+                sizes = [each.shape[axis] if name == "cat" else 1 for each in inputs]
+                yield from zip(outputs[0].detach().split(sizes, axis), map(read, inputs))
+        elif name == "constant_pad_nd" and min(arguments[1]) >= 0 and not any(arguments[2:]):
+            inner = outputs[0].detach()
+            for axis, before in enumerate(arguments[1][::2], 1):
+                inner = inner.narrow(-axis, before, arguments[0].shape[-axis])
+            yield outputs[0], [Run(outputs[0].numel(), ZERO)]
+            yield inner, read(arguments[0])
+        elif name in ZEROING or (name == "fill" and not tensors_in(arguments[1])):
+            source = ZERO if name in ZEROING or arguments[1] == 0 else UNKNOWN
+            yield from ((each, [Run(each.numel(), source)]) for each in outputs)
+        elif name in {"copy", *CONVERTING, *SCALING, *ADDING} and not keywords.get("rounding_mode"):
+            for index, each in enumerate(outputs):
+                if each.is_floating_point():
+                    yield each, self._runs(name, *(_member(e, index) for e in arguments[:2]))
+
+    def _runs(self, name: str, first: Any, second: Any = None) -> list[Run]:
+        """Returns the runs of the result of an elementwise operator."""
+        left, right = (
+            self.regions.read(each) if isinstance(each, Tensor) else [] for each in (first, second)
+        )
+        sizes = [sum(run.size for run in runs) for runs in (left, right)]
+        if name in SCALING:
+            return left if sizes[1] <= 1 else right if name == "mul" and sizes[0] <= 1 else []
+        if name in ADDING:
+            terms = [runs for runs in (left, right) if runs != merged([Run(max(sizes), ZERO)])]
+            return left if not terms else terms[0] if terms[0] == terms[-1] else []
+        return right if name == "copy" else left

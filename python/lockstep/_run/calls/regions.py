@@ -1,0 +1,153 @@
+"""Records which parts of which storages hold the gradient of which parameter.
+
+The values of a tensor, in the order of its indices, are described as *runs*.
+"""
+
+from __future__ import annotations
+
+import bisect
+import itertools
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from torch import Tensor
+from torch.utils.weak import WeakIdKeyDictionary
+
+from .call import is_plain
+
+UNKNOWN, ZERO = -1, 0  # the other sources are the id() of a parameter
+MOST_ROWS = 1024  # a view with gaps is followed row by row
+
+
+class Run(NamedTuple):
+    """Consecutive values of one gradient, up to a factor, or zeros, or unknown values."""
+
+    size: int
+    source: int
+    offset: int = 0  # of the first value, in the gradient
+
+
+class Piece(NamedTuple):
+    """A run in a storage."""
+
+    start: int
+    stop: int
+    source: int
+    offset: int = 0
+    layout: Any = None  # the shape and the strides, unless the values are stored in order
+
+    def within(self, start: int, stop: int) -> Piece:
+        start, stop = max(start, self.start), min(stop, self.stop)
+        is_broken = self.layout is not None and stop - start < self.stop - self.start
+        source = UNKNOWN if is_broken else self.source
+        return Piece(start, stop, source, self.offset + start - self.start, self.layout)
+
+
+def merged(runs: Iterable[Run]) -> list[Run]:
+    """Returns the fewest runs that describe the same values."""
+    result: list[Run] = []
+    for run in (each for each in runs if each.size):
+        run = run if run.source > ZERO else Run(run.size, run.source)
+        last = result[-1] if result else Run(0, UNKNOWN - 1)
+        follows = run.source <= ZERO or run.offset == last.offset + last.size
+        if run.source == last.source and follows:
+            result[-1] = last._replace(size=last.size + run.size)
+        else:
+            result.append(run)
+    return result
+
+
+def _in_rows(runs: Sequence[Run], size: int) -> Iterator[list[Run]]:
+    """Yields the runs of each `size` values."""
+    row, room = [], size
+    for run in runs:
+        while run.size:
+            taken = min(run.size, room)
+            row.append(run._replace(size=taken))
+            run, room = Run(run.size - taken, run.source, run.offset + taken), room - taken
+            if not room:
+                yield row
+                row, room = [], size
+
+
+def _span(tensor: Tensor) -> tuple[int, int]:
+    extent = sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride()))
+    return tensor.storage_offset(), tensor.storage_offset() + extent + 1
+
+
+def _layout(tensor: Tensor) -> Any:
+    return None if tensor.is_contiguous() else (tensor.shape, tensor.stride())
+
+
+def _has_rows(tensor: Tensor, start: int, stop: int) -> bool:
+    return stop - start != tensor.numel() and tensor.ndim > 1 and len(tensor) <= MOST_ROWS
+
+
+class Regions:
+    """Forgets a storage when PyTorch frees it."""
+
+    def __init__(self) -> None:
+        self.storages = WeakIdKeyDictionary()  # the data type and the sorted pieces of each
+
+    def _pieces(self, tensor: Tensor) -> list[Piece] | None:
+        dtype, pieces = self.storages.get(tensor.untyped_storage(), (None, None))
+        return pieces if dtype == tensor.dtype else None  # type: ignore[no-any-return]
+
+    @staticmethod
+    def _overlapping(pieces: list[Piece], start: int, stop: int) -> slice:
+        first = bisect.bisect_left(pieces, (start,))
+        first -= 1 if first and pieces[first - 1].stop > start else 0
+        return slice(first, bisect.bisect_left(pieces, (stop,)))
+
+    def read(self, tensor: Tensor) -> list[Run]:
+        pieces = self._pieces(tensor) if is_plain(tensor) and tensor.numel() else None
+        if not pieces:
+            return merged([Run(tensor.numel(), UNKNOWN)])
+        (start, stop), layout = _span(tensor), _layout(tensor)
+        found = [
+            each.within(start, stop) for each in pieces[self._overlapping(pieces, start, stop)]
+        ]
+        if layout is not None and _has_rows(tensor, start, stop):
+            return merged(itertools.chain.from_iterable(map(self.read, tensor.unbind())))
+        runs = []
+        for piece in found:
+            source = piece.source if piece.layout == layout or piece.source == ZERO else UNKNOWN
+            runs += (
+                Run(piece.start - start, UNKNOWN),
+                Run(piece.stop - piece.start, source, piece[3]),
+            )
+            start = piece.stop
+        runs = merged([*runs, Run(stop - start, UNKNOWN)])
+        if layout is None:
+            return runs
+        return [(runs[0] if len(runs) == 1 else Run(0, UNKNOWN))._replace(size=tensor.numel())]
+
+    def write(self, tensor: Tensor, runs: Sequence[Run] = ()) -> None:
+        """Records the new values of a tensor, which are unknown unless the runs have its size."""
+        if not (is_plain(tensor) and tensor.numel()):
+            return
+        is_known = sum(each.size for each in runs) == tensor.numel()
+        is_known = is_known and any(each.source != UNKNOWN for each in runs)
+        if (pieces := self._pieces(tensor)) is None:
+            self.storages.pop(tensor.untyped_storage(), None)  # it may have another data type
+            if not is_known:
+                return
+            pieces = []
+            self.storages[tensor.untyped_storage()] = tensor.dtype, pieces
+        (start, stop), layout = _span(tensor), _layout(tensor)
+        if layout is not None and _has_rows(tensor, start, stop):
+            rows = _in_rows(runs, tensor[0].numel()) if is_known else itertools.repeat([])
+            for row, own in zip(tensor.unbind(), rows):
+                self.write(row, own)
+            return
+        new = []
+        if is_known and (layout is None or (len(runs) == 1 and stop - start == tensor.numel())):
+            for first, run in zip(
+                itertools.accumulate((e.size for e in runs), initial=start), runs
+            ):
+                stored = layout if run.source > ZERO else None
+                new.append(Piece(first, first + run.size, run.source, run.offset, stored))
+        old = pieces[place := self._overlapping(pieces, start, stop)]
+        before = [each.within(0, start) for each in old[:1] if each.start < start]
+        after = [each.within(stop, each.stop) for each in old[-1:] if each.stop > stop]
+        pieces[place] = [each for each in (*before, *new, *after) if each.source != UNKNOWN]

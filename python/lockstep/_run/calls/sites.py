@@ -1,0 +1,103 @@
+"""A *site* is a sum that recurs with the same line and sizes. Its *segments* are the parts that
+hold the gradient of one parameter, on all ranks and in all observed steps."""
+
+from __future__ import annotations
+
+import collections
+import itertools
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+import torch
+from torch import Tensor
+
+from .call import Call
+from .provenance import Provenance, parameter_names
+from .regions import ZERO
+from .witness import Witness
+
+# Norms and biases stay exact. A longer vector is a flat parameter that holds matrices, as in FSDP1.
+LONGEST_VECTOR = 1 << 16
+# A call is checked in all its segments at first, and then in so many, which take turns.
+WITNESSES = 8
+
+
+class Key(NamedTuple):
+    line: str
+    sizes: tuple[int, ...]  # those of the call's parts
+    dtype: torch.dtype
+    ordinal: int  # among such calls since the backward pass began
+
+
+class Segment(NamedTuple):
+    """Some columns of a tensor. A reduce-scatter has a row for each rank, an all-reduce one row."""
+
+    tensor: int
+    start: int
+    stop: int
+
+
+Found = dict[Segment, tuple[Tensor, int]]  # the parameter and the offset of each first row
+
+
+def gradients_in(call: Call, provenance: Provenance, least: int) -> Found:
+    """Returns the segments with at least this many values in which each row has a gradient."""
+    found: Found = {}
+    for index, part in enumerate(call.parts):
+        rows = [provenance.regions.read(each) for each in call.rows(index)]
+        starts = [list(itertools.accumulate((e.size for e in row), initial=0)) for row in rows]
+        if any(each[-1] != part.numel() for each in starts):
+            continue
+        cuts, current = sorted(set().union(*starts)), [0] * len(rows)
+        for start, stop in zip(cuts, cuts[1:]):
+            current = [at + 1 if own[at + 1] == start else at for at, own in zip(current, starts)]
+            runs = [row[at] for row, at in zip(rows, current)]
+            owners = [provenance.parameters.get(e.source) for e in runs if e.source > ZERO]
+            matrices = [e for e in owners if e is not None and _has_matrices(e)]
+            if len(matrices) == len(rows) and (stop - start) * len(rows) >= least:
+                offset = runs[0].offset + start - starts[0][current[0]]
+                found[Segment(index, start, stop)] = matrices[0], offset
+    return found
+
+
+def _has_matrices(parameter: Tensor) -> bool:
+    return parameter.ndim > 1 or parameter.numel() > LONGEST_VECTOR
+
+
+def named(
+    sites: Mapping[Key, Sequence[Segment]], found: Mapping[Key, Found]
+) -> Iterator[list[str]]:
+    """Yields unique names for the segments of each site."""
+    names, counts = parameter_names(), collections.Counter[str]()
+    for key, segments in sites.items():
+        own = []
+        for each in segments:
+            name = names.get(id(found[key][each][0]), key.line) if key in found else key.line
+            counts[name] += 1
+            own.append(name if counts[name] == 1 else f"{name}#{counts[name]}")
+        yield own
+
+
+class Site:
+    """The segments of a site by name, and their witnesses. A declared site has none."""
+
+    def __init__(self, number: int, segments: dict[str, Segment], found: Found) -> None:
+        self.number, self.segments = number, segments
+        self.witnesses = collections.deque(
+            (each, Witness(*found[each], each.stop - each.start))
+            for each in segments.values()
+            if each in found
+        )
+        self.active = list(self.witnesses)  # those that sample the passes before the next call
+
+    def confirms(self, call: Call) -> bool:
+        """Returns whether the call has the expected gradients. On a GPU, it waits for them."""
+        firsts = {index: call.rows(index)[0].view(-1) for index in range(len(call.parts))}
+        answers = [
+            witness.confirms(firsts[each.tensor][each.start : each.stop])
+            for each, witness in self.active
+        ]
+        is_confirmed = not answers or bool(torch.stack(answers).all())
+        self.witnesses.rotate(-WITNESSES)
+        self.active = list(itertools.islice(self.witnesses, WITNESSES if is_confirmed else None))
+        return is_confirmed

@@ -1,0 +1,303 @@
+"""Compresses the all-reduces or the reduce-scatters of a group, where they have gradients.
+
+Once `auto` or the user has selected a compressor, the lane observes some rounds, and its members
+agree on the sites. Before each such call, they vote on whether it has the expected gradients. If
+one disagrees, the backend executes it. The formats, the audit and the controller are those of DDP.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import fnmatch
+import functools
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+
+from ..._base import torch_private
+from ..compression.average import Average
+from ..compression.encoding import Padded
+from ..compression.reduce_scatter import reduce_columns
+from ..distributed.backend import Work
+from ..distributed.context import Context
+from .call import ALL_REDUCE, REDUCE_SCATTER, Call, bytes_of
+from .lane import Lane, Marks
+from .ledger import NEGLIGIBLE
+from .provenance import Provenance
+from .sites import Found, Key, Segment, Site, gradients_in, named
+
+# Observation begins within the first of these rounds, and has to see accumulators being cleared.
+BLIND_ROUNDS, RECORDED_ROUNDS = 2, 2
+# It is repeated after this many rounds, or after as many rounds with new calls as it has lasted.
+OBSERVING_PERIOD = 1000
+NO_SITE = -1
+
+
+class Sums(Lane):
+    def __init__(self, context: Context, group: Any, marks: Marks, collective: str) -> None:
+        super().__init__(context, group, marks)
+        self.collective = collective
+        self.average: Average | None = None
+        self.provenance: Provenance | None = None  # passes.py sets it while it is active
+        self.observed = 0  # the number of this round in an observation, or 0
+        self.next_observation = 0  # a round
+        self.patience = BLIND_ROUNDS + RECORDED_ROUNDS  # doubles each time
+        self.found: dict[Key, Found] = {}  # in all calls of the observation
+        self.sites: dict[Key, Site] = {}
+        self.signatures: set[Any] = set()  # the sizes and types of the sites
+        self.shapes: dict[str, Tensor] = {}  # stand-ins for the segments, and for the rest
+        self.ordinals, self.passes = collections.Counter[Any](), 0
+        self.seen: set[Key] = set()  # in this round
+        self.values = 0  # in this round
+        self.last = torch.empty(0)  # has the type and the device of the latest call
+        self.last_step = 0
+        self.stream: Any = None
+
+    @property
+    def is_observing(self) -> bool:
+        """A lane whose calls have ended never completes its observation."""
+        return self.observed > 0 and self.marks.steps - self.last_step <= RECORDED_ROUNDS
+
+    def begin(self) -> None:
+        is_first = not self.context.averages
+        scatters = self.collective == REDUCE_SCATTER
+        self.average = Average(self.context, self.group, self, scatters=scatters)
+        self.average.levels.overlaps, self.average.levels.is_leading = False, is_first
+        self.choice = self.average.choice
+
+    def _shape(self, values: int, dtype: torch.dtype) -> Tensor:
+        return self.last.new_empty(1, dtype=dtype).expand(1, values)
+
+    def end_round(self) -> int:
+        average = self.average
+        assert average is not None
+        # Until they are observed, all values may be gradients.
+        known = sum(each.numel() for each in self.shapes.values())
+        rest = self._shape(max(self.values - known, 0), self.last.dtype)
+        average.end_step({**self.shapes, "other values": rest[0] if known else rest}, {})
+        has_news = not self.seen <= self.found.keys()
+        self.seen, self.values = set(), 0
+        if not average.levels.plan.label:
+            self.observed = 0
+            return self.idle_rounds()
+        if self.observed == BLIND_ROUNDS + RECORDED_ROUNDS:
+            self._agree(average)
+            if not self.sites:
+                return self._give_up(average)
+        elif self.observed or self._is_observation_due(average, has_news):
+            self.observed += 1
+            self.found = {} if self.observed == 1 else self.found
+        if self.sites and average.plan.label and average.exchange is None:
+            self._create(average)
+        return 0
+
+    def _is_observation_due(self, average: Average, has_news: bool) -> bool:
+        """Collective."""
+        if self.rounds < self.next_observation and self.rounds % self.patience == 0:
+            if any(average.group.gather_integers(has_news, "new sums")):
+                self.next_observation, self.patience = 0, 2 * self.patience
+        return self.rounds >= self.next_observation
+
+    def _agree(self, average: Average) -> None:
+        """Collective. Ends an observation, and keeps the segments that all members have found."""
+        self.observed, self.next_observation = 0, self.rounds + OBSERVING_PERIOD
+        own = {key: set(self._declared(key) or found) for key, found in self.found.items()}
+        first, *others = average.group.allgather_object(own)
+        common = {
+            key: sorted(first[key].intersection(*(e.get(key, ()) for e in others))) for key in first
+        }
+        self._explain([key for key in common if not common[key]], any(common.values()))
+        common = {key: segments for key, segments in common.items() if segments}
+        traced = {key: each for key, each in self.found.items() if not self._declared(key)}
+        names = average.group.broadcast_object(list(named(common, traced)))
+        earlier = [each.segments for each in self.sites.values()]
+        self.sites = {
+            key: Site(number, dict(zip(names[number], segments)), traced.get(key, {}))
+            for number, (key, segments) in enumerate(common.items())
+        }
+        self.found = {key: {} for key in self.found}  # it would keep a deleted model alive
+        self.signatures = {(key.sizes, key.dtype) for key in self.sites}
+        rows = len(self.members) if average.scatters else 1
+        self.shapes = {
+            name: self._shape(rows * (each.stop - each.start), key.dtype)
+            for key, site in self.sites.items()
+            for name, each in site.segments.items()
+        }
+        if earlier != [each.segments for each in self.sites.values()]:
+            average.drop_exchange()
+
+    def _declared(self, key: Key) -> list[Segment]:
+        """Returns the segments of a line that collectives.gradients names, or none."""
+        lines = self.context.options.gradient_lines
+        matches = {each for each in lines if fnmatch.fnmatchcase(key.line, each)}
+        self.context.used_lines |= matches
+        return [Segment(i, 0, size) for i, size in enumerate(key.sizes) if matches and size]
+
+    def _explain(self, exact: list[Key], has_gradients: bool) -> None:
+        """Names the line that sends most of what stays exact, if that matters."""
+        sizes: collections.Counter[str] = collections.Counter()
+        for key in exact:
+            sizes[key.line] += sum(key.sizes)
+        self.context.ledger.not_gradients |= sizes.keys() - {
+            key.line for key, found in self.found.items() if found
+        }
+        for line, size in sizes.most_common(1):
+            text = (
+                f"the {self.collective} in {line}, whose values Lockstep cannot trace to the "
+                "gradients of parameters. If they are gradients, "
+                f"--set collectives.gradients={line}"
+            )
+            if not has_gradients and len(self.context.averages) == 1:
+                self.context.warn_not_applied(f" to {text}")
+            elif size > NEGLIGIBLE * sum(sum(key.sizes) for key in self.found) and has_gradients:
+                self.context.note_once(f"compression leaves out {text}")
+
+    def _give_up(self, average: Average) -> int:
+        """Collective. Frees everything until the next observation."""
+        average.choice.note = ""
+        average.release()
+        self.average = self.choice = None
+        self.next_observation = 0
+        return OBSERVING_PERIOD
+
+    def _create(self, average: Average) -> None:
+        """Collective."""
+        compressed = (
+            {name: self.shapes[name] for name in self._compressed(site, average)}
+            for site in self.sites.values()
+        )
+        if buckets := [each for each in compressed if each and not average.scatters]:
+            average.create(buckets, per_call=True)
+
+    def _compressed(self, site: Site, average: Average) -> dict[str, Segment]:
+        level = average.plan.compressor_of
+        return {n: e for n, e in site.segments.items() if level(n, self.shapes[n]) != "none"}
+
+    def _key(self, call: Call) -> Key:
+        if self.passes != self.marks.passes:
+            self.ordinals, self.passes = collections.Counter(), self.marks.passes
+        alike = call.line, tuple(each.numel() for each in call.parts), call.parts[0].dtype
+        self.ordinals[alike] += 1
+        return Key(*alike, self.ordinals[alike])
+
+    def serve(self, call: Call) -> Work | None:
+        average = self.average
+        if average is None:
+            return None
+        self.last, self.last_step = call.tensors[0].new_empty(0), self.marks.steps
+        self.values += sum(each.numel() for each in call.tensors)
+        average.clock.add(*call.tensors, share=0.5 if average.scatters else 1)
+        if not (average.levels.plan.label and call.is_regular):
+            return None
+        self.seen.add(key := self._key(call))
+        is_usable = self._is_usable(call)
+        if self.observed > BLIND_ROUNDS:
+            least = max(average.plan.min_elements, 1)
+            now = gradients_in(call, self.provenance, least) if self.provenance else {}
+            self.found[key] = {
+                e: now[e] for e in self.found.get(key, now) if e in now and is_usable
+            }
+        if not average.plan.label or (key.sizes, key.dtype) not in self.signatures:
+            return None
+        site = self.sites.get(key)
+        vote = site.number if site and is_usable and site.confirms(call) else NO_SITE
+        with self.waiting(call.device):
+            if not average.group.agrees_on(vote) or site is None or vote == NO_SITE:
+                return None
+            segments = self._compressed(site, average)
+            return self._run(call, average, segments) if segments else None
+
+    def _is_usable(self, call: Call) -> bool:
+        """Returns whether the kernels can work on this rank's tensors in place."""
+        tensors = (*call.tensors, *call.parts)
+        first = tensors[0]
+        is_alike = all(e.is_contiguous() and e.dtype == first.dtype for e in tensors)
+        is_even = all(
+            isinstance(e, Tensor) or len({*map(torch.numel, e)}) == 1 for e in call.wholes
+        )
+        lacks_all_to_all = first.is_cuda and "cuda:gloo" in dist.get_backend_config(self.group)
+        return is_alike and is_even and not lacks_all_to_all
+
+    @contextlib.contextmanager
+    def _stream_for(self, call: Call) -> Iterator[None]:
+        """Lets an asynchronous call on a GPU overlap with the caller's stream."""
+        if not (call.is_async and call.device.type == "cuda"):
+            yield
+            return
+        self.stream = self.stream or torch.cuda.Stream(call.device, priority=-1)
+        self.stream.wait_stream(torch.cuda.current_stream(call.device))
+        for each in *call.tensors, *call.parts:
+            each.record_stream(self.stream)
+        with torch.cuda.stream(self.stream):
+            yield
+
+    def _run(self, call: Call, average: Average, segments: Mapping[str, Segment]) -> Work:
+        """Collective. Compresses the segments, and sums the rest exactly."""
+        before, work = average.ranks.sent, Work(0, call.device)
+        reduce = self._reduce_scatter if average.scatters else self._all_reduce
+        with self._stream_for(call), torch.no_grad(), torch_private.without_autocast():
+            with torch.inference_mode(call.parts[0].is_inference()):
+                reduce(call, average, segments, list(_gaps(call, segments)))
+            work.source.set_result(list(call.parts))
+        for each in call.parts if self.provenance else ():
+            self.provenance.regions.write(each)  # type: ignore[union-attr]
+        call.entry.counted += average.ranks.sent - before
+        return work
+
+    def _all_reduce(
+        self, call: Call, average: Average, segments: Mapping[str, Segment], gaps: list[Segment]
+    ) -> None:
+        flat = [each.data.view(-1) for each in call.parts]
+        for index, (whole, part) in enumerate(zip(call.wholes, call.parts)):
+            if whole is not part:  # a functional collective
+                flat[index].copy_(call.rows(index)[0].view(-1))
+        ranks, cut = average.ranks, functools.partial(_cut, flat)
+        if gaps:
+            exact = Padded(list(map(cut, gaps)), [each.stop - each.start for each in gaps])
+            sums = exact.flat()
+            call.entry.counted += bytes_of(ALL_REDUCE, sums.nbytes, self.group, call.device)
+            summing = dist.all_reduce(sums, group=self.group, async_op=True)
+        gradients = {name: cut(each) for name, each in segments.items()}
+        average.send(gradients, complete=True)
+        for each in () if call.averages else gradients.values():
+            each.mul_(ranks.size)
+        if gaps:
+            summing.wait()
+            exact.assign(sums.div_(ranks.size) if call.averages else sums)
+
+    def _reduce_scatter(
+        self, call: Call, average: Average, segments: Mapping[str, Segment], gaps: list[Segment]
+    ) -> None:
+        size = average.ranks.size
+        wholes = [
+            (each if isinstance(each, Tensor) else torch.stack([*each])).data.view(size, -1)
+            for each in call.wholes
+        ]
+        # The output may be a row of the input, which a later compressor still has to read.
+        flat = [torch.empty_like(each).view(-1) for each in call.parts]
+        for name in segments.keys() - average.audit.compressors.keys():
+            average.audit.include(name, self.shapes[name])
+        columns = {**segments, **{str(each): each for each in gaps}}
+        inputs = {name: _cut(wholes, each) for name, each in columns.items()}
+        outputs = {name: _cut(flat, each) for name, each in columns.items()}
+        average.exact_bytes += sum(each.nbytes for each in wholes)
+        reduce_columns(average, inputs, outputs, 1 / size if call.averages else 1.0)
+        for part, result in zip(call.parts, flat):
+            part.data.view(-1).copy_(result)
+
+
+def _cut(tensors: list[Tensor], segment: Segment) -> Tensor:
+    return tensors[segment.tensor][..., segment.start : segment.stop]
+
+
+def _gaps(call: Call, segments: Mapping[str, Segment]) -> Iterator[Segment]:
+    """Yields the parts of the call outside the segments, which are sorted."""
+    ends = [0] * len(call.parts)
+    for each in *segments.values(), *(Segment(i, e.numel(), 0) for i, e in enumerate(call.parts)):
+        if ends[each.tensor] < each.start:
+            yield Segment(each.tensor, ends[each.tensor], each.start)
+        ends[each.tensor] = each.stop
