@@ -139,11 +139,13 @@ class StepClock:
 
     def read(self, waits: bool) -> list[list[float]]:
         """Returns the times of the ended steps that the GPU has completed, or all if it `waits`."""
-        times = []
+        times: list[list[float]] = []
         for step in self.ended:
-            if isinstance(step.ended, torch.cuda.Event) and not step.ended.query():
-                if not waits:
-                    break
-                step.ended.synchronize()
+            marks = step.began, *(each for pair in step.waits for each in pair), step.ended
+            for mark in marks:  # a script's own collectives use any stream
+                if isinstance(mark, torch.cuda.Event) and not mark.query():
+                    if not waits:
+                        return times
+                    mark.synchronize()
             times.append(step.read())
         return times

@@ -23,7 +23,7 @@ ALL_GATHER, BROADCAST = "all-gather", "broadcast"
 ALL_TO_ALL, SEND, TO_ROOT = "all-to-all", "send", "reduce or gather"
 # The line of a call is outside PyTorch's dispatch, and outside functions that only pass it on.
 PLUMBING = re.compile(
-    r"/functools\.py|/torch/(_[a-z]|autograd/|utils/|nn/modules/|distributed/(.*c10d|_func))"
+    r"/functools\.py|/torch/(_[a-z]|autograd/|utils/|nn/|distributed/(.*c10d|_func))"
 )
 PASSING_ON = re.compile(
     r"_?(all_?reduce|reduce_scatter|all_?gather|broadcast)(_\w*(single|tensor|base|fn))?|.*wrap.*"
@@ -62,11 +62,9 @@ def calling_line() -> str:
     return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
 
 
-def bytes_of(collective: str, size: float, group: Any, device: torch.device) -> float:
-    """Returns what a rank sends in the usual algorithm, if the whole tensors have this size."""
-    others = size * (1 - 1 / group.size())
-    scatters_by_all_reduce = collective == REDUCE_SCATTER and backend_of(device, group) == "gloo"
-    return 2 * others if collective == ALL_REDUCE or scatters_by_all_reduce else others
+def scatters_by_all_reduce(group: Any, device: torch.device) -> bool:
+    """Returns whether a reduce-scatter sends as much as an all-reduce, instead of half."""
+    return backend_of(device, group) == "gloo"
 
 
 @dataclass
@@ -97,14 +95,17 @@ class Call:
 
     @property
     def exact_bytes(self) -> float:
-        """Returns what this rank sends if the backend executes the call."""
+        """Returns what this rank sends if the backend executes the call, by the usual algorithm."""
         size = sum(each.nbytes for each in self.tensors if each.layout == torch.strided)
         ranks, is_root = self.group.size(), self.root == self.group.rank()
         if self.collective == BROADCAST:  # all ranks but one pass it on
             return size if is_root else size * (ranks - 2) / (ranks - 1)
         if self.collective in (SEND, TO_ROOT):
             return 0 if self.collective == TO_ROOT and is_root else size
-        return bytes_of(self.collective, size, self.group, self.device)
+        is_doubled = self.collective == ALL_REDUCE or (
+            self.collective == REDUCE_SCATTER and scatters_by_all_reduce(self.group, self.device)
+        )
+        return size * (1 - 1 / ranks) * (2 if is_doubled else 1)
 
     @property
     def is_regular(self) -> bool:

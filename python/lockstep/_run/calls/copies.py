@@ -27,7 +27,8 @@ UNUSED_ROUNDS = 64  # after which a copy is dropped
 
 
 def new_bytes(size: int) -> Tensor:
-    return torch.empty(size, dtype=torch.uint8, device="cpu")
+    with torch.inference_mode(False):  # a copy outlives an evaluation
+        return torch.empty(size, dtype=torch.uint8, device="cpu")
 
 
 def _span(data: Tensor) -> tuple[c_void_p, c_size_t]:
@@ -160,7 +161,7 @@ class Copies:
     def _restored(self, source: int, slot: int, code: Tensor, size: int, width: int) -> Tensor:
         """Returns a source's bytes, or other ones if this rank's copy is damaged or missing."""
         if len(code) == size:
-            data = code.clone()
+            data = new_bytes(size).copy_(code)
         else:
             copy = self.kept.get((source, slot))
             data = copy.data if copy is not None and len(copy.data) == size else new_bytes(size)

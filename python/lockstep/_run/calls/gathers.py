@@ -19,8 +19,7 @@ from torch import Tensor
 
 from ..._base.auto_compression import EXACT, Choice
 from ..._base.library import call_private
-from ..._base.settings import for_library, without
-from ..compression.average import PATIENT
+from ..._base.settings import without
 from ..distributed.backend import Work
 from ..distributed.context import Context
 from ..distributed.worker import Entry, Task, Worker
@@ -62,11 +61,13 @@ class Gathers(Lane):
 
     def begin(self) -> None:
         groups, rank = self.context.groups, self.group.rank()
-        settings = {**PATIENT, **without("compress", for_library(self.context.options.settings))}
+        settings = without("compress", self.context.settings_for(self.group))
         self.deciders = groups.connect(self.members, settings, name="changes")
         link = groups.connect(self.members, settings)
         neighbours = [e for e, host in zip(self.members, self.hosts) if host == self.hosts[rank]]
-        node = groups.connect(neighbours, PATIENT) if len(neighbours) > 1 else None
+        node = (
+            groups.connect(neighbours, without("debug", settings)) if len(neighbours) > 1 else None
+        )
         for each in filter(None, (link, node)):
             each.prepare_for_thread()
         self.copies, self.worker = Copies(link, node, self.hosts), Worker(groups)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import threading
 import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -21,10 +22,12 @@ from torch.optim import Optimizer
 from ..._base import torch_private
 from ..._base.search import parameters_in
 from ..._base.stepping import is_capturing
+from ..._base.user_code import is_script_thread
 from .. import patches
 from ..compression.average import COMPRESSIBLE
 from ..distributed import ddp
 from ..distributed.context import Context
+from ..distributed.worker import NAME as WORKER_NAME
 from ..observers import Observer
 from . import functional
 from .call import (
@@ -78,6 +81,13 @@ def _is_ordinary(collective: str, options: Any) -> bool:
     return collective == ALL_GATHER or (collective == BROADCAST and hasattr(options, "rootRank"))
 
 
+def _is_training_thread() -> bool:
+    """Returns whether this thread's calls have the same order among those of the training on all
+    ranks. That holds for autograd and for callbacks, but not for an asynchronous checkpoint."""
+    name = threading.current_thread().name
+    return is_script_thread() or name.startswith("Dummy-") or name == WORKER_NAME
+
+
 class Interception(Observer):
     def __init__(
         self, context: Context, models: list[weakref.ref[DistributedDataParallel]]
@@ -85,7 +95,7 @@ class Interception(Observer):
         self.context, self.ledger, self.models = context, context.ledger, models
         self.own = context.groups.own
         self.marks = Marks()
-        self.lanes: dict[tuple[Any, str], Lane | None] = {}
+        self.lanes: dict[tuple[Any, str, str], Lane | None] = {}  # by group, kind and device
         self.passes = Passes(self.marks, context.sums, self._end_step)
         self.in_flight: set[tuple[Lane, torch.device]] = set()  # those of this step's Works
         self.batching: set[Any] = set()  # the groups whose backend defers all calls
@@ -144,11 +154,21 @@ class Interception(Observer):
         kind = collective if collective in SUMS else WEIGHTS
         if (kind != WEIGHTS and tensors[0].dtype not in COMPRESSIBLE) or is_capturing():
             return None
-        if (group, kind) not in self.lanes:
-            self.lanes[group, kind] = self._new_lane(group, kind)
-        if (lane := self.lanes[group, kind]) is not None:
+        if not _is_training_thread():
+            return None
+        key = group, kind, tensors[0].device.type
+        if key not in self.lanes:
+            self._forget_destroyed_groups()
+            self.lanes[key] = self._new_lane(group, kind)
+        if (lane := self.lanes[key]) is not None:
             lane.calls += 1
         return lane if lane is not None and lane.calls >= lane.wakes else None
+
+    def _forget_destroyed_groups(self) -> None:
+        alive = torch_private.group_names()
+        self.lanes = {key: lane for key, lane in self.lanes.items() if key[0] in alive}
+        for lanes in self.context.sums, self.context.gathers:
+            lanes[:] = (each for each in lanes if each.group in alive)
 
     def _new_lane(self, group: Any, kind: str) -> Lane | None:
         context = self.context

@@ -26,6 +26,8 @@ SCALING = {"mul", "div"}
 ADDING = {"add", "sub"}
 ZEROING = {"zero", "zeros", "zeros_like", "new_zeros"}
 UNSCALE = "_amp_foreach_non_finite_check_and_unscale_"  # that of GradScaler
+# Norms and biases stay exact. A longer vector is a flat parameter that holds matrices, as in FSDP1.
+LONGEST_VECTOR = 1 << 16
 
 
 @functools.cache
@@ -74,7 +76,8 @@ class Provenance(torch_private.TorchDispatchMode):
     def __init__(self) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
         self.regions = Regions()
-        self.parameters: weakref.WeakValueDictionary[int, Tensor] = weakref.WeakValueDictionary()
+        # The parameters whose gradients may be rounded, by their id().
+        self.matrices: weakref.WeakValueDictionary[int, Tensor] = weakref.WeakValueDictionary()
 
     @classmethod
     def ignore_compile_internals(cls) -> bool:
@@ -82,7 +85,8 @@ class Provenance(torch_private.TorchDispatchMode):
         return True
 
     def note_gradient(self, parameter: Tensor, gradient: Tensor) -> None:
-        self.parameters[id(parameter)] = parameter
+        if gradient.ndim > 1 or gradient.numel() > LONGEST_VECTOR:
+            self.matrices[id(parameter)] = parameter
         self.regions.write(gradient, [Run(gradient.numel(), id(parameter))])
 
     def __torch_dispatch__(  # type: ignore[no-untyped-def]

@@ -13,11 +13,8 @@ from torch import Tensor
 
 from .call import Call
 from .provenance import Provenance, parameter_names
-from .regions import ZERO
 from .witness import Witness
 
-# Norms and biases stay exact. A longer vector is a flat parameter that holds matrices, as in FSDP1.
-LONGEST_VECTOR = 1 << 16
 # A call is checked in all its segments at first, and then in so many, which take turns.
 WITNESSES = 8
 
@@ -52,16 +49,12 @@ def gradients_in(call: Call, provenance: Provenance, least: int) -> Found:
         for start, stop in zip(cuts, cuts[1:]):
             current = [at + 1 if own[at + 1] == start else at for at, own in zip(current, starts)]
             runs = [row[at] for row, at in zip(rows, current)]
-            owners = [provenance.parameters.get(e.source) for e in runs if e.source > ZERO]
-            matrices = [e for e in owners if e is not None and _has_matrices(e)]
+            owners = [provenance.matrices.get(each.source) for each in runs]
+            matrices = [each for each in owners if each is not None]
             if len(matrices) == len(rows) and (stop - start) * len(rows) >= least:
                 offset = runs[0].offset + start - starts[0][current[0]]
                 found[Segment(index, start, stop)] = matrices[0], offset
     return found
-
-
-def _has_matrices(parameter: Tensor) -> bool:
-    return parameter.ndim > 1 or parameter.numel() > LONGEST_VECTOR
 
 
 def named(
@@ -97,7 +90,7 @@ class Site:
             witness.confirms(firsts[each.tensor][each.start : each.stop])
             for each, witness in self.active
         ]
-        is_confirmed = not answers or bool(torch.stack(answers).all())
+        is_confirmed = all(answers)
         self.witnesses.rotate(-WITNESSES)
         self.active = list(itertools.islice(self.witnesses, WITNESSES if is_confirmed else None))
         return is_confirmed

@@ -24,7 +24,7 @@ from ..compression.encoding import Padded
 from ..compression.reduce_scatter import reduce_columns
 from ..distributed.backend import Work
 from ..distributed.context import Context
-from .call import ALL_REDUCE, REDUCE_SCATTER, Call, bytes_of
+from .call import REDUCE_SCATTER, Call
 from .lane import Lane, Marks
 from .ledger import NEGLIGIBLE
 from .provenance import Provenance
@@ -32,8 +32,8 @@ from .sites import Found, Key, Segment, Site, gradients_in, named
 
 # Observation begins within the first of these rounds, and has to see accumulators being cleared.
 BLIND_ROUNDS, RECORDED_ROUNDS = 2, 2
-# It is repeated after this many rounds, or after as many rounds with new calls as it has lasted.
-OBSERVING_PERIOD = 1000
+# It is repeated after this many rounds, or once so many in a row have had unexpected calls.
+OBSERVING_PERIOD, FIRST_PATIENCE = 1000, 8
 NO_SITE = -1
 
 
@@ -45,13 +45,14 @@ class Sums(Lane):
         self.provenance: Provenance | None = None  # passes.py sets it while it is active
         self.observed = 0  # the number of this round in an observation, or 0
         self.next_observation = 0  # a round
-        self.patience = BLIND_ROUNDS + RECORDED_ROUNDS  # doubles each time
+        self.patience = FIRST_PATIENCE  # doubles each time
         self.found: dict[Key, Found] = {}  # in all calls of the observation
         self.sites: dict[Key, Site] = {}
         self.signatures: set[Any] = set()  # the sizes and types of the sites
         self.shapes: dict[str, Tensor] = {}  # stand-ins for the segments, and for the rest
         self.ordinals, self.passes = collections.Counter[Any](), 0
-        self.seen: set[Key] = set()  # in this round
+        self.has_news = False  # this round has had an unknown call, or one that failed its check
+        self.usual_round = 0  # the last one without
         self.values = 0  # in this round
         self.last = torch.empty(0)  # has the type and the device of the latest call
         self.last_step = 0
@@ -79,8 +80,8 @@ class Sums(Lane):
         known = sum(each.numel() for each in self.shapes.values())
         rest = self._shape(max(self.values - known, 0), self.last.dtype)
         average.end_step({**self.shapes, "other values": rest[0] if known else rest}, {})
-        has_news = not self.seen <= self.found.keys()
-        self.seen, self.values = set(), 0
+        self.usual_round = self.usual_round if self.has_news else self.rounds
+        self.has_news, self.values = False, 0
         if not average.levels.plan.label:
             self.observed = 0
             return self.idle_rounds()
@@ -88,23 +89,24 @@ class Sums(Lane):
             self._agree(average)
             if not self.sites:
                 return self._give_up(average)
-        elif self.observed or self._is_observation_due(average, has_news):
+        elif self.observed or self._is_observation_due(average):
             self.observed += 1
             self.found = {} if self.observed == 1 else self.found
         if self.sites and average.plan.label and average.exchange is None:
             self._create(average)
         return 0
 
-    def _is_observation_due(self, average: Average, has_news: bool) -> bool:
+    def _is_observation_due(self, average: Average) -> bool:
         """Collective."""
         if self.rounds < self.next_observation and self.rounds % self.patience == 0:
-            if any(average.group.gather_integers(has_news, "new sums")):
+            if any(average.group.sum_integers([self.rounds - self.usual_round >= self.patience])):
                 self.next_observation, self.patience = 0, 2 * self.patience
         return self.rounds >= self.next_observation
 
     def _agree(self, average: Average) -> None:
         """Collective. Ends an observation, and keeps the segments that all members have found."""
-        self.observed, self.next_observation = 0, self.rounds + OBSERVING_PERIOD
+        self.observed, self.usual_round = 0, self.rounds
+        self.next_observation = self.rounds + OBSERVING_PERIOD
         own = {key: set(self._declared(key) or found) for key, found in self.found.items()}
         first, *others = average.group.allgather_object(own)
         common = {
@@ -190,10 +192,13 @@ class Sums(Lane):
             return None
         self.last, self.last_step = call.tensors[0].new_empty(0), self.marks.steps
         self.values += sum(each.numel() for each in call.tensors)
-        average.clock.add(*call.tensors, share=0.5 if average.scatters else 1)
-        if not (average.levels.plan.label and call.is_regular):
+        average.add_transfer(*call.tensors)
+        lists = (each for each in call.wholes if not isinstance(each, Tensor))
+        is_even = all(len({*map(torch.numel, each)}) == 1 for each in lists)
+        if not (average.levels.plan.label and is_even and call.is_regular):
             return None
-        self.seen.add(key := self._key(call))
+        key = self._key(call)
+        self.has_news |= key not in self.found
         is_usable = self._is_usable(call)
         if self.observed > BLIND_ROUNDS:
             least = max(average.plan.min_elements, 1)
@@ -205,6 +210,7 @@ class Sums(Lane):
             return None
         site = self.sites.get(key)
         vote = site.number if site and is_usable and site.confirms(call) else NO_SITE
+        self.has_news |= site is not None and vote == NO_SITE
         with self.waiting(call.device):
             if not average.group.agrees_on(vote) or site is None or vote == NO_SITE:
                 return None
@@ -216,11 +222,8 @@ class Sums(Lane):
         tensors = (*call.tensors, *call.parts)
         first = tensors[0]
         is_alike = all(e.is_contiguous() and e.dtype == first.dtype for e in tensors)
-        is_even = all(
-            isinstance(e, Tensor) or len({*map(torch.numel, e)}) == 1 for e in call.wholes
-        )
         lacks_all_to_all = first.is_cuda and "cuda:gloo" in dist.get_backend_config(self.group)
-        return is_alike and is_even and not lacks_all_to_all
+        return is_alike and not lacks_all_to_all
 
     @contextlib.contextmanager
     def _stream_for(self, call: Call) -> Iterator[None]:
@@ -259,7 +262,7 @@ class Sums(Lane):
         if gaps:
             exact = Padded(list(map(cut, gaps)), [each.stop - each.start for each in gaps])
             sums = exact.flat()
-            call.entry.counted += bytes_of(ALL_REDUCE, sums.nbytes, self.group, call.device)
+            call.entry.counted += ranks.scatter_bytes(2 * sums.nbytes)[0]
             summing = dist.all_reduce(sums, group=self.group, async_op=True)
         gradients = {name: cut(each) for name, each in segments.items()}
         average.send(gradients, complete=True)

@@ -35,14 +35,13 @@ class Witness:
             places = self._places_on(gradient.device) + self.offset
             self.samples.appendleft(gradient.detach().take(places))
 
-    def confirms(self, values: Tensor) -> Tensor:
-        """Returns a Boolean on the device of the values, and forgets the samples. NaN and Inf fail,
-        so they reach a loss scaler exactly."""
-        seen = values.take(self._places_on(values.device)).double()
-        if not self.samples:  # the parameter was unused
-            return ~seen.any()
-        sums = torch.stack([*self.samples]).to(seen).cumsum(0)
+    def confirms(self, values: Tensor) -> bool:
+        """Returns whether the values fit the samples, which it then forgets. NaN and Inf do not, so
+        they reach a loss scaler exactly."""
+        seen = values.take(self._places_on(values.device)).cpu().double()
+        # The zeros stand for a parameter that was unused.
+        sums = torch.stack([*self.samples] or [seen * 0]).to(seen).cumsum(0)
         self.samples.clear()
         lengths = sums.square().sum(1) * seen.square().sum()
         fits = ((sums * seen).sum(1).square() >= LEAST_FIT * lengths) & (lengths > 0)
-        return fits.any() | ~seen.any()
+        return bool(seen.isfinite().all() and (fits.any() or not seen.any()))

@@ -23,8 +23,7 @@ from ..._base.audit.sampling import sum_with
 from ..._base.auto_compression import Choice
 from ..._base.compression_plan import BUCKET_MIB
 from ..._base.exchange import Exchange
-from ..._base.settings import for_library
-from ..calls.call import ALL_REDUCE, REDUCE_SCATTER, bytes_of
+from ..calls.call import scatters_by_all_reduce
 from ..calls.ledger import GRADIENTS
 from ..distributed.context import Context
 from ..distributed.ddp import CPU_BUCKET_MIB
@@ -39,9 +38,6 @@ from .own_codec import OwnCodec
 from .ranks import Ranks
 
 SHARD_BUCKET_VALUES = 1 << 24  # bounds the temporary tensors of HSDP on a GPU
-# Uncompressed steps and a slow first step must not time out before the script's own collectives
-# would.
-PATIENT = {"run.deadline_s": 1800}
 MEASURED_STEPS = 3
 REMEMBERED_STEPS = 20  # without accumulation, after which its memory is freed
 NO_SAVING = 0.9  # a compressor that sends this share of the bytes gets a warning
@@ -76,7 +72,7 @@ class Average:
                 context.note_once("a rule's deltas and FSDP2's reduce-scatter take int4 for int2")
             setting = setting.not_normalised() if period else setting.without_rms()
         self.ranks = ranks = Ranks(process_group, [nodes[each] for each in members])
-        settings = {**PATIENT, **for_library(context.options.settings)}
+        settings = context.settings_for(process_group)
         self.group = context.groups.connect(members, settings, name="compression")
         self.key = context.stored.key_of(members, len(set(nodes)))
         self.deciders, self.layout = self.group, (members, list(model))
@@ -125,13 +121,16 @@ class Average:
             return dist.all_reduce(sample, group=self.ranks.group, async_op=True)
 
     def add_transfer(self, *tensors: torch.Tensor) -> None:
-        """Tells the clock and the ledger that these gradients are summed in this step."""
-        self.clock.add(*tensors, share=0.5 if self.scatters else 1)
-        if self.context.ledger.is_counting:
-            size = sum(each.nbytes for each in tensors)
-            fewest = self.ranks.scatter_bytes(size if self.scatters else 2 * size)[0]
-            collective = REDUCE_SCATTER if self.scatters else ALL_REDUCE
-            exact = bytes_of(collective, size, self.ranks.group, tensors[0].device)
+        """Tells the clock that these gradients are summed, and the ledger if it has a `source`."""
+        is_halved = self.scatters and not scatters_by_all_reduce(
+            self.ranks.group, tensors[0].device
+        )
+        self.clock.add(*tensors, share=0.5 if is_halved else 1)
+        if self.context.ledger.is_counting and self.source:
+            half = self.ranks.scatter_bytes(sum(each.nbytes for each in tensors))[0]
+            exact, fewest = (
+                half if is_less else 2 * half for is_less in (is_halved, self.scatters)
+            )
             counted = fewest if self.plan.label else exact
             entry = self.context.ledger.add(GRADIENTS, self.source, exact, counted)
             if self.plan.label:

@@ -15,6 +15,8 @@ from typing import Any, NamedTuple
 import torch
 import torch.distributed as dist
 
+from ..calls.call import scatters_by_all_reduce
+
 # Without peer access, NCCL gives each direction between two GPUs two channels of 9.2 MiB.
 SHARED_MIB_PER_PAIR = 18.4
 
@@ -80,7 +82,8 @@ class Ranks:
         return tensor
 
     def reduce_scatter(self, part: torch.Tensor, whole: torch.Tensor, op: Any) -> None:
-        self._count(*self.scatter_bytes(whole.nbytes))
+        copies = 2 if scatters_by_all_reduce(self.group, whole.device) else 1
+        self._count(*self.scatter_bytes(copies * whole.nbytes))
         exact = getattr(dist, "reduce_scatter_single", None) or dist.reduce_scatter_tensor
         exact(part, whole, op, self.group)
 

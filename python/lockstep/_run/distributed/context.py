@@ -7,6 +7,8 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from ..._base.audit.levels import Findings
+from ..._base.settings import for_library
+from ..._base.torch_private import group_timeout
 from ..calls.ledger import Ledger
 from ..options import Options
 from ..run_directory import RunDirectory
@@ -14,6 +16,7 @@ from .groups import Groups
 
 # These do not keep the zeros of a gradient.
 NOISY = ("powersgd", "ef_sign", "sign_vote")
+LEAST_DEADLINE_S = 1800  # for a slow first step
 
 
 @dataclass
@@ -81,6 +84,12 @@ class Context:
                 f"{name} can add noise to gradients that are zero. If the script masks them, as "
                 "for pruning, also mask the weights in each step, or use int8"
             )
+
+    def settings_for(self, group: Any) -> dict[str, object]:
+        """Returns the settings of a connection that takes over calls of this process group. It must
+        not time out before those calls would."""
+        deadline_s = max(group_timeout(group).total_seconds(), LEAST_DEADLINE_S)
+        return {"run.deadline_s": deadline_s, **for_library(self.options.settings)}
 
     def nodes(self) -> list[str]:
         """Returns the node of each rank, which is a simulated one under debug.link."""

@@ -14,6 +14,7 @@ from ..._base.library import COMMUNICATION, LockstepError
 from .groups import Groups
 
 Task = Callable[[], object]
+NAME = "lockstep backend"
 
 
 class Entry(NamedTuple):
@@ -34,7 +35,7 @@ class Worker:
         self.counting = threading.Lock()  # guards both counts
         self.running = threading.Lock()
         self.abandoned: list[torch.Tensor] = []  # MPI may still write to them
-        self.thread = threading.Thread(target=self._serve, name="lockstep backend", daemon=True)
+        self.thread = threading.Thread(target=self._serve, name=NAME, daemon=True)
         self.thread.start()
         groups.workers.append(self)
 

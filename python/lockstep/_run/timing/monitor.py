@@ -21,7 +21,7 @@ from ..._base.library import ask_private, call_private
 from ..._base.search import parameters_in
 from ..._base.relaxed.registry import rules
 from ..._base.torch_private import ddp_comm_hooks
-from ..calls.ledger import OTHER
+from ..calls.ledger import GRADIENTS, OTHER
 from ..distributed import ddp
 from ..distributed.context import Context
 from ..nonfinite.observations import Observations
@@ -156,18 +156,19 @@ class Monitor(Observer):
         is_changed = self.communication.is_applied() or any(rules())
         plain = _plain_gradients(models)
         gradients = [] if is_changed else plain
+        sizes = self.communication.ledger.by_kind()
+        are_most = sizes.get(GRADIENTS, 0) >= MOSTLY * sum(sizes.values())
         reductions = self.waits.reductions
         self.facts = dict(
             _device_facts(device_of(optimizer)),
             parameters=sum(each.numel() for each in updated),
             tensors=len(updated),
-            gradient_values=_compressible_values(gradients),
+            gradient_values=_compressible_values(gradients) if are_most else 0,
             sending_less=sending_less(self.communication, updated, bool(plain)),
             reductions_per_step=max(reductions, 1) if len(models) == 1 else 1,
         )
-        if gradients:  # the estimate is that of a ring all-reduce
-            reduced = sum(each.nbytes for each in plain) * max(reductions // len(models), 1)
-            self.status["wire_bytes_per_step"] = 2 * (self.ranks - 1) * reduced // self.ranks
+        if entries := self.communication.ledger.entries:
+            self.status["wire_bytes_per_step"] = int(sum(each.sent for each in entries))
 
     def exchange(self) -> None:
         """Collective, in each round of supervision. Updates status.json every few rounds."""
