@@ -210,8 +210,7 @@ def test_unused_compressor_is_reported_once_in_the_first_steps(scripts):
         in (scripts.path / "run/rank-0.log").read_text().partition("still training")[0]
     )
     (warning,) = scripts.warnings()
-    assert "FSDP1" in warning and "fsdp_version: 2" in warning
-    assert "leave that to DistributedDataParallel or lockstep.DistributedOptimizer" in warning
+    assert "other sums take only auto, bf16, fp16, int8, int4 or int2" in warning
 
 
 @pytest.mark.parametrize("name", ["int8", "int4", "powersgd", "ef_sign", "sign_vote"])

@@ -12,7 +12,7 @@ gpu.configure(order=gpu.{order})
 sys.argv = sys.argv[1:]
 runpy.run_path(sys.argv[0])
 """
-ORDERS = "DEFERRED", "EAGER"
+ORDERS = "DEFERRED", "IMMEDIATE"
 
 
 @pytest.mark.parametrize("order", ORDERS)
