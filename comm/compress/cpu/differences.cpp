@@ -1,7 +1,6 @@
 #include "comm/compress/cpu/differences.h"
 
 #include <algorithm>
-#include <array>
 #include <bit>
 #include <cstring>
 
@@ -12,11 +11,6 @@ namespace {
 
 constexpr std::size_t kGroupWords = 64, kTileWords = 64 * kGroupWords;
 constexpr std::uint32_t kDirect = 12;  ///< the largest delta that is its own code
-/// By code: the bytes that follow, the mask that selects them, and what to add to them.
-constexpr std::array<std::uint8_t, 16> kLengths{0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4};
-constexpr std::array<std::uint32_t, 16> kMasks{0, 0, 0, 0, 0,    0,      0,        0,
-                                               0, 0, 0, 0, 0xFF, 0xFFFF, 0xFFFFFF, ~0U};
-constexpr std::array<std::uint8_t, 16> kBases{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 0, 0, 0, 0};
 
 template <class T>
 LOCKSTEP_INLINE T read_as(const void* from, std::size_t index = 0) {
@@ -37,12 +31,27 @@ LOCKSTEP_INLINE std::uint64_t bits_of(const std::uint8_t* flags) {
   return bits;
 }
 
+/// Calls `visit` with the index and the length in bytes of each delta that is not its own code. They are few,
+/// so it finds them 64 at a time. `flags` is scratch space.
+template <class Visit>
+LOCKSTEP_INLINE void for_each_long(const std::uint8_t* codes, std::size_t count, std::uint8_t* flags,
+                                   Visit visit) {
+  for (std::size_t i = 0; i < count; ++i) flags[i] = codes[i] >= kDirect;
+  std::memset(flags + count, 0, kGroupWords);
+  for (std::size_t first = 0; first < count; first += kGroupWords) {
+    for (std::uint64_t mask = bits_of(flags + first); mask != 0; mask &= mask - 1) {
+      const std::size_t index = first + static_cast<std::size_t>(std::countr_zero(mask));
+      visit(index, codes[index] - kDirect + 1);
+    }
+  }
+}
+
 /// Writes the code of a tile of `count` words, and returns its end.
 template <class Word>
 LOCKSTEP_HOT_LOOP std::byte* encode_words(const std::byte* now, const std::byte* old, std::size_t count,
                                           std::byte* out) {
   alignas(64) Word all[kTileWords], deltas[kTileWords];
-  alignas(64) std::uint8_t flags[kTileWords], codes[kTileWords + 1];
+  alignas(64) std::uint8_t flags[kTileWords + kGroupWords], codes[kTileWords + 1];
   for (std::size_t i = 0; i < count; ++i) {
     const auto change = static_cast<Word>(read_as<Word>(now, i) - read_as<Word>(old, i));
     all[i] = static_cast<Word>(change << 1 ^ -(change >> (8 * sizeof(Word) - 1)));
@@ -68,7 +77,10 @@ LOCKSTEP_HOT_LOOP std::byte* encode_words(const std::byte* now, const std::byte*
   for (std::size_t i = 0; i < pairs; ++i)
     out[i] = static_cast<std::byte>(codes[2 * i] | codes[2 * i + 1] << 4);
   out += pairs;
-  for (std::size_t i = 0; i < changed; out += kLengths[codes[i++]]) write_at(deltas[i], out);
+  for_each_long(codes, changed, flags, [&](std::size_t index, std::uint32_t length) {
+    write_at(deltas[index], out);
+    out += length;
+  });
   return out;
 }
 
@@ -76,7 +88,7 @@ LOCKSTEP_HOT_LOOP std::byte* encode_words(const std::byte* now, const std::byte*
 template <class Word>
 LOCKSTEP_HOT_LOOP const std::byte* apply_words(const std::byte* in, std::byte* tile) {
   alignas(64) Word deltas[kTileWords];
-  alignas(64) std::uint8_t codes[kTileWords];
+  alignas(64) std::uint8_t flags[kTileWords + kGroupWords], codes[kTileWords];
   auto groups = read_as<std::uint64_t>(in);
   const std::byte* const masks = in + sizeof groups;
   std::size_t changed = 0;
@@ -88,8 +100,11 @@ LOCKSTEP_HOT_LOOP const std::byte* apply_words(const std::byte* in, std::byte* t
     codes[2 * i + 1] = read_as<std::uint8_t>(in, i) >> 4;
   }
   in += pairs;
-  for (std::size_t i = 0; i < changed; in += kLengths[codes[i++]])
-    deltas[i] = static_cast<Word>((read_as<std::uint32_t>(in) & kMasks[codes[i]]) + kBases[codes[i]]);
+  for (std::size_t i = 0; i < changed; ++i) deltas[i] = static_cast<Word>(codes[i] + 1);
+  for_each_long(codes, changed, flags, [&](std::size_t index, std::uint32_t length) {
+    deltas[index] = static_cast<Word>(read_as<std::uint32_t>(in) & ~0U >> (32 - 8 * length));
+    in += length;
+  });
   for (std::size_t i = 0; i < changed; ++i) deltas[i] = static_cast<Word>(deltas[i] >> 1 ^ -(deltas[i] & 1));
   for (std::size_t group = 0, next = 0; groups != 0; groups &= groups - 1, ++group) {
     std::byte* const words =
