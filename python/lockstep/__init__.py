@@ -98,7 +98,6 @@ if TYPE_CHECKING:
     )
     from ._loop.calls import grouped_allreduce_, grouped_reducescatter, reducescatter
     from ._loop.optimizer import DistributedOptimizer
-    from ._run.compression.fsdp import compress_replicas
 else:
 
     def __getattr__(name):
@@ -143,7 +142,6 @@ __all__ = [
     "broadcast_optimizer_state",
     "broadcast_parameters",
     "ccl_built",
-    "compress_replicas",
     "cross_rank",
     "cross_size",
     "cuda_built",

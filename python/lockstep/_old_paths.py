@@ -22,7 +22,6 @@ MOVED = {
     "lockstep._job": ["._base.job", "._base.process_sets", "._loop.lifetime"],
     "lockstep._library": ["._base.library"],
     "lockstep._optimizer": ["._base.compression", "._loop.optimizer"],
-    "lockstep._run.distributed.fsdp": ["._run.compression.fsdp"],
     "lockstep._script": ["._train.task"],
     "lockstep._stop": ["._base.stop"],
     "lockstep._task": ["._train.task"],

@@ -17,8 +17,18 @@ pytestmark = pytest.mark.basic
 FILES = Path(__file__).with_name("old_pickles")
 
 
+class Unpickler(pickle.Unpickler):
+    """The files name every public function, including one that has been removed since."""
+
+    def find_class(self, module, name):
+        return None if name == "compress_replicas" else super().find_class(module, name)
+
+
 def load(release):
-    return pickle.loads((FILES / f"{release}.pickle").read_bytes())
+    with open(FILES / f"{release}.pickle", "rb") as file:
+        stored = Unpickler(file).load()
+    stored["public"].pop("compress_replicas", None)
+    return stored
 
 
 @pytest.mark.parametrize("release", ["c98c6eed", "92be6e0c"])

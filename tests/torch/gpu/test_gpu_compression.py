@@ -39,13 +39,11 @@ torch.save((weights, counted), f"{name}.{rank}")
 """
 BUCKETS = "model = DDP(net, bucket_cap_mb=0.02)"
 HSDP = """
-import lockstep
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
 mesh = init_device_mesh(device, (2, 2), mesh_dim_names=("replicas", "shards"))
 for layer in *net, net:
     model = fully_shard(layer, mesh=mesh)
-lockstep.compress_replicas(net)
 """
 FSDP = """
 from torch.distributed.device_mesh import init_device_mesh

@@ -1,4 +1,1 @@
 """Compresses the gradients of a script. average.py has the owner of each exchange."""
-
-# Pickles of earlier releases name the function here.
-from .fsdp import compress_replicas as compress_replicas

@@ -23,7 +23,7 @@ from ..distributed.context import Context
 from .average import COMPRESSIBLE, Average, in_buckets
 from .reduce_scatter import ReduceScatter
 
-_context: Context | None = None  # for compress_replicas(); set if the job compresses
+_context: Context | None = None  # set if the job compresses; tests and benchmarks inspect it
 _in_pass: dict[StepClock, Any] = {}  # the clocks of a GPU's backward pass, and its compute stream
 
 
@@ -174,17 +174,6 @@ def _time_wait(wait_event: Callable[[Any, Any], None], stream: Any, event: Any) 
             if stream == compute == torch.cuda.current_stream(compute.device):
                 timers.enter_context(clock.waiting(compute.device))
         wait_event(stream, event)
-
-
-def compress_replicas(model: torch.nn.Module) -> None:
-    """Collective. Applies the compressor of `lockstep run --set compress.name=NAME` to the
-    gradients of an FSDP2 model now.
-
-    `lockstep run` does this by itself at the model's first forward pass, so the call is optional.
-    It does nothing without a compressor, and only warns with a PyTorch before 2.9.
-    """
-    if _context is not None:
-        _compress(_context, model)
 
 
 def install(context: Context) -> None:
