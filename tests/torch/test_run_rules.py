@@ -354,7 +354,8 @@ def test_warnings_know_the_rule(scripts):
     scripts.write(DDP_SCRIPT, "net[0].bias.data += rank", "for _ in range(20): step()")
     scripts.run(*overrides(["sync.name=diloco", "sync.period=4"]), ranks=2)
     momentum, drift = scripts.warnings()
-    assert "sync.diloco.momentum=0.6" in momentum and "drifting apart: '0.bias'" in drift
+    assert "sync.diloco.momentum=0.6" in momentum
+    assert "drifting apart at step" in drift and ": '0.bias'" in drift
 
 
 @pytest.mark.parametrize("framework", ["lightning", "accelerate", "trainer"])

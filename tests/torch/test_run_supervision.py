@@ -359,7 +359,7 @@ def test_pool_of_the_script_can_terminate_its_workers(scripts):
         ("model = net", "each of the 3 ranks trains alone"),
         (
             "optimizer.param_groups[0]['lr'] *= 1 + (rank == 2) / 10",
-            "'2.bias' differ between ranks 0 and 2 after step 1",
+            "'2.bias' differ between ranks 0 and 2;",
         ),
         (
             "model = net; del DDP; optimizer.register_step_post_hook(lambda *_: dist.barrier()); "

@@ -1,15 +1,18 @@
-"""When and how replicas are compared, in own loops and under `lockstep run`. Each route moves the
-values itself."""
+"""When and how replicas are compared, and the warning if they differ.
+
+Own loops (_loop/replicas.py) can use collectives, so they compare all bits. `lockstep run`
+(_run/supervision/drift.py) cannot, and compares *fingerprints* through the store.
+"""
 
 from __future__ import annotations
 
 import functools
 import random
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 import torch
 
-DRIFTING = "the replicas are drifting apart"
 ROUNDING = 1e-5  # relative distance that different processors or thread counts may cause in fp32
 CHUNK = 1 << 22  # elements; limits the temporary memory of a checksum
 ELEMENTS = 64  # this many elements of each parameter are sampled
@@ -33,10 +36,15 @@ def elements_of(parameter: torch.Tensor) -> torch.Tensor:
     return values.take(_positions(values.numel(), values.device))
 
 
-def fingerprint_of(parameter: torch.Tensor) -> torch.Tensor:
-    """Returns some values and then the norm, in fp64 so that all processors agree on it."""
-    norms = [each.double().norm() for each in real(parameter).reshape(-1).split(CHUNK)]
-    return torch.cat([elements_of(parameter).double(), torch.stack(norms).norm()[None]])
+def fingerprints(parameters: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
+    """Returns some values and then the norm of each parameter, on the host. They are in fp64, so
+    that all processors agree on them. It waits for a GPU once."""
+    parts = []
+    for each in parameters.values():
+        norms = [chunk.double().norm() for chunk in real(each).reshape(-1).split(CHUNK)]
+        parts.append(torch.cat([elements_of(each).double(), torch.stack(norms).norm()[None]]))
+    flat = torch.cat([each.to(parts[0].device) for each in parts])
+    return dict(zip(parameters, flat.cpu().split(list(map(len, parts)))))
 
 
 def checksums(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
@@ -71,6 +79,10 @@ def is_comparable(tensor: torch.Tensor) -> bool:
     )
 
 
+def comparable(tensors: Mapping[Any, torch.Tensor]) -> dict[Any, torch.Tensor]:
+    return {key: each for key, each in tensors.items() if is_comparable(each)}
+
+
 def tolerance_of(tensor: torch.Tensor) -> float:
     return max(ROUNDING, torch.finfo(tensor.dtype).eps) if tensor.is_floating_point() else ROUNDING
 
@@ -79,3 +91,8 @@ def drift(own: torch.Tensor, other: torch.Tensor, tolerance: float) -> float:
     """Returns the relative distance of two tensors, or 0 if it is within the tolerance or NaN."""
     distance = float((own - other).norm() / torch.maximum(own.norm(), other.norm()))
     return distance if distance > tolerance else 0
+
+
+def drift_warning(step: int, finding: str, remedy: str) -> str:
+    """Returns the warning about replicas that were found to differ before the update of `step`."""
+    return f"the replicas are drifting apart at step {step}: {finding}; {remedy}"

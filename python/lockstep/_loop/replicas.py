@@ -15,7 +15,7 @@ from typing import Any
 import torch
 
 from .._base.collectives import broadcast_from
-from .._base.drift import DRIFTING, checksums, drift, is_comparable, next_check, tolerance_of
+from .._base.drift import checksums, comparable, drift, drift_warning, next_check, tolerance_of
 from .._base.group import Group
 from .._base.job import job
 from .._base.messages import listing
@@ -49,7 +49,7 @@ def _differing_weights(
 ) -> dict[str, torch.Tensor]:
     """Collective. Returns the parameters whose bits differ between ranks, if their shape and type
     do not."""
-    plain = {name: each for name, each in parameters.items() if is_comparable(each)}
+    plain = comparable(parameters)
     sums = checksums(plain.values())
     mine = {
         name: (each.shape, each.dtype, each.is_cuda, total)
@@ -181,7 +181,7 @@ class Replicas:
         drifted = {name: each for name, each in distances.items() if name in self.known}
         if cause := self._cause(drifted):
             self.enabled = False
-            self._warn(f"{DRIFTING} at step {self.steps + 1}: {cause}")
+            self._warn(drift_warning(self.steps + 1, *cause))
         self.checked_steps = self.steps
         self.rates = 0
 
@@ -212,7 +212,7 @@ class Replicas:
     def _state_differs(self) -> bool:
         state = self.reducer.optimizer.state
         values = [state[each] for each in self.reducer.parameters.values() if each in state]
-        sums = checksums(filter(is_comparable, tensors_in(values)))
+        sums = checksums(comparable(dict(enumerate(tensors_in(values)))).values())
         return not _all_equal(self.group, sums, "the comparison of optimizer state")
 
     def _adopt_state(self) -> None:
@@ -228,9 +228,9 @@ class Replicas:
                 "on all ranks"
             )
 
-    def _cause(self, distances: Mapping[str, float]) -> str:
-        """Collective. Returns the likely cause of a drift, or an empty string if the replicas are
-        equal and will stay so."""
+    def _cause(self, distances: Mapping[str, float]) -> tuple[str, str] | None:
+        """Collective. Returns the likely cause of a drift and its remedy, or None if the replicas
+        are equal and will stay so."""
         optimizer = self.reducer.optimizer
         settings = {
             f"{RATE if key == 'lr' else repr(key)} of parameter group {i}": _as_numbers(group[key])
@@ -240,26 +240,23 @@ class Replicas:
         for what, values in _differing(self.group, settings).items():
             other = next(rank for rank, each in enumerate(values) if repr(each) != repr(values[0]))
             remedy = SAME_INPUT if what.startswith(RATE) else "use the same value on all ranks"
-            return f"{what} is {values[0]} on rank 0, but {values[other]} on rank {other}; {remedy}"
+            return f"{what} is {values[0]} on rank 0, but {values[other]} on rank {other}", remedy
         if not distances:
-            return ""
+            return None
         effect = (
             f"the weights differ by up to {100 * max(distances.values()):.2g} % in "
             f"{listing(distances)}"
         )
         if not _all_equal(self.group, self.rates, "the comparison of learning rates"):
-            return (
-                f"{effect}, because the learning rates differed after step {self.checked_steps}; "
-                f"{SAME_INPUT}"
-            )
+            reason = f"the learning rates differed after step {self.checked_steps}"
+            return f"{effect}, because {reason}", SAME_INPUT
         if self._state_differs():
-            return (
-                f"{effect}, and the optimizer state differs too; after loading a checkpoint, call "
-                "broadcast_parameters() and broadcast_optimizer_state(), and modify averaged "
-                "gradients only in the same way on all ranks"
+            return f"{effect}, and the optimizer state differs too", (
+                "after loading a checkpoint, call broadcast_parameters() and "
+                "broadcast_optimizer_state(), and modify averaged gradients only in the same way "
+                "on all ranks"
             )
-        return (
-            f"{effect}; probably they were changed outside the optimizer, such as by "
-            "load_state_dict() on one rank or by Embedding(max_norm=); call "
-            "lockstep.broadcast_parameters() after such a change"
+        return effect, (
+            "probably they were changed outside the optimizer, such as by load_state_dict() on one "
+            "rank or by Embedding(max_norm=); call lockstep.broadcast_parameters() after that"
         )

@@ -18,7 +18,7 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
 from ..._base import job, torch_private
-from ..._base.drift import DRIFTING, drift, fingerprint_of, is_comparable, next_check, tolerance_of
+from ..._base.drift import comparable, drift, drift_warning, fingerprints, next_check, tolerance_of
 from ..._base.messages import listing
 from ..._base.search import parameters_in
 from ..._base.relaxed.registry import rules
@@ -31,8 +31,14 @@ from ..run_directory import RunDirectory
 from .averaging import Averaging
 
 LONGEST_INTERVAL = 512  # steps
+KEPT_SAMPLES = 32  # bounds the memory of a rank whose first rank publishes none
 ALONE_AFTER = 4  # steps; a power of 2
 ALONE = "each of the {ranks} ranks trains alone: they made no collective call in steps 3 and 4"
+UNEQUAL_INPUT = (
+    "unless that is intended, look for a learning rate, a checkpoint or a change to the weights "
+    "that only some ranks get"
+)
+UNWRAPPED = "unless the ranks hold different parts of a model, wrap it in DistributedDataParallel"
 COPY_CHECKPOINTS = "; --checkpoints DIR copies the latest checkpoint to the hosts that lack it"
 ADD_WRAPPER = (
     "wrap the model in DistributedDataParallel, or choose a distributed strategy in your framework"
@@ -70,7 +76,7 @@ class Drift(Observer):
         self.directory = directory
         self.rank = groups.world.place.rank
         self.models: list[weakref.ref[DistributedDataParallel]] = []  # filled by ddp.py
-        self.samples: collections.deque[Sample] = collections.deque(maxlen=32)
+        self.samples: collections.deque[Sample] = collections.deque(maxlen=KEPT_SAMPLES)
         self.published: collections.deque[str] = collections.deque()
         self.due = 1  # the step of the next sample
         # The number of models, and this rank's steps before the newest. join() makes them uneven.
@@ -155,18 +161,18 @@ class Drift(Observer):
 
     def _keep(self, parameters: dict[str, Any], step: int, key: str, count: Count) -> None:
         """Queues a sample for the first of the ranks that share `count`. Only DDP has a `key`."""
-        dense = [(name, each) for name, each in parameters.items() if is_comparable(each)]
+        dense = comparable(parameters).items()
         plain = {name: e for name, e in dense if e.is_floating_point() or e.is_complex()}
-        if plain and (key or len(plain) == len(parameters)):
-            parts = list(map(fingerprint_of, plain.values()))
-            flat = torch.cat([each.to(parts[0].device) for each in parts])
+        # Without DDP, the warning says that all parameters differ, so all must be sampled.
+        is_enough = key or len(plain) == len(parameters)
+        if plain and is_enough:
             sample = Sample(
                 first_rank=min(count.members),
                 step=step,
                 key=key or str(step),
                 wrapped=bool(key),
                 layout=[count.collectives, [list(each.shape) for each in plain.values()]],
-                values=dict(zip(plain, flat.cpu().split(list(map(len, parts))))),
+                values=fingerprints(plain),
                 tolerance=max(map(tolerance_of, plain.values())),
                 may_average=self._may_average(),
             )
@@ -185,7 +191,7 @@ class Drift(Observer):
                 values = [each.tolist() for each in sample.values.values()]
                 store.set(key, json.dumps([sample.layout, values]))
                 self.published.append(key)
-                if len(self.published) > 64:
+                if len(self.published) > 2 * KEPT_SAMPLES:
                     store.delete_key(self.published.popleft())
             elif (theirs := found[key]) is None:
                 self.samples.append(sample)
@@ -213,18 +219,11 @@ class Drift(Observer):
             if drift(own[:-1], own.new_tensor(other[:-1]), mine.tolerance)
             or drift(own[-1:], own.new_tensor(other[-1:]), mine.tolerance)
         ]
-        ranks = f"ranks {mine.first_rank} and {self.rank} after step {mine.step}"
+        where = f"differ between ranks {mine.first_rank} and {self.rank}"
         if mine.wrapped and differing:
-            cure = COPY_CHECKPOINTS if self.directory.disks.are_separate else ""
-            return (
-                f"{DRIFTING}: {listing(differing)} differ between {ranks}; unless that is "
-                "intended, look for a learning rate, a checkpoint or a change to the weights that "
-                f"only some ranks get{cure}"
-            )
+            remedy = UNEQUAL_INPUT + (COPY_CHECKPOINTS if self.directory.disks.are_separate else "")
+            return drift_warning(mine.step + 1, f"{listing(differing)} {where}", remedy)
         # Under tensor or expert parallelism, some parameters are still replicated.
         if not mine.wrapped and len(differing) == len(values):
-            return (
-                f"{DRIFTING}: all parameters differ between {ranks}; unless the ranks hold "
-                "different parts of a model, wrap it in DistributedDataParallel"
-            )
+            return drift_warning(mine.step + 1, f"all parameters {where}", UNWRAPPED)
         return ""
