@@ -19,6 +19,7 @@ import torch.distributed as dist
 
 from lockstep._base.audit.audit import Audit
 from lockstep._run.compression import fsdp
+from lockstep._run.compression.average import Average
 
 WARM_UP, STEPS = 16, 49
 spent = {"seconds": 0.0, "bytes": 0.0}
@@ -44,6 +45,7 @@ def main() -> None:
     optimizer = torch.optim.AdamW(model.parameters(), 1e-4, fused=True)
     assert fsdp._context is not None
     (average,) = fsdp._context.averages
+    assert isinstance(average, Average)
     all_reduce = average.audit.all_reduce
 
     def counted(sample: torch.Tensor) -> Any:
@@ -60,7 +62,7 @@ def main() -> None:
         (model(x) - x.roll(1, 2)).square().mean().backward()
         optimizer.step()
     step_s, audit_s = (time.perf_counter() - began) / STEPS, spent["seconds"] / STEPS
-    payload, sample = average.share() * sum(average.sizes.values()), spent["bytes"] / STEPS
+    payload, sample = average.meter.share() * sum(average.sizes.values()), spent["bytes"] / STEPS
     if dist.get_rank() == 0:
         print(f"bytes per step: {sample:.0f} of {payload:.0f}, or {100 * sample / payload:.2f} %")
         print(f"ms: {1e3 * audit_s:.2f} of {1e3 * step_s:.0f}, or {100 * audit_s / step_s:.2f} %")

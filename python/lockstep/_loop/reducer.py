@@ -71,8 +71,7 @@ class Reducer:
         self.op = op
         self.reduction = Reduction(op, widens_integers=True)
         self.settings = settings
-        self.levels = LoopLevels(plan, self.within)
-        self.levels.optimizers = kinds_of(optimizer)
+        self.levels = LoopLevels(plan, self.within, optimizers=kinds_of(optimizer))
         self.clock = self.levels.choice.clock
         if op not in (Average, Sum):
             raise ArgumentError(

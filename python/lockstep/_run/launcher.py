@@ -101,9 +101,9 @@ class Launcher:
             self.log = StepLog(directory.path, groups.world, options, self.progress)
         except OSError as raised:
             directory.abort(as_error(raised, CONFIG))
-        self.settings = Settings(self.communication)
         self.traffic = Traffic(self.communication)
         self.interception = Interception(self.communication, models)
+        self.settings = Settings(self.communication, self.interception.sums)
         self.interception.on_step = self.settings.after_step
         self.relaxation: Relaxation | None = None
         self.rule_state: RuleState | None = None

@@ -90,7 +90,7 @@ def compare(name, tolerance, dtype=torch.float32, **settings):
         actual, expected = (result_of(each, step, dtype).float() for each in (ours, library))
         error = (actual - expected).norm() / (expected.norm() + 1e-30)
         assert error <= tolerance, (name, settings, step, error)
-    sent = [torch.tensor(each.share() * sum(each.sizes.values())) for each in (ours, library)]
+    sent = [torch.tensor(e.meter.share() * sum(e.sizes.values())) for e in (ours, library)]
     for each in sent:
         dist.all_reduce(each)
     # the all-reduce algorithms differ

@@ -73,6 +73,10 @@ class Audit:
         self.summed = self.places  # those of `sums`
         self.sums: dict[str, Tensor] = {}  # of squared errors, decoded and true values, and zeros
 
+    def forget_rms(self) -> None:
+        """Notes that the next exchange has to fill its running RMS anew."""
+        self.normalised = set()
+
     def include(self, name: str, tensor: Tensor) -> None:
         self.compressors[name] = self.plan.compressor_of(name, tensor)
 

@@ -18,6 +18,7 @@ from ..stepping import is_capturing
 from .audit import WINDOWS, Audit, Share
 from .limits import Limits, harm
 
+NO_OPTIMIZERS: Mapping[str, bool] = {}
 LAYER_NUMBER = r"(?<![^.])\d+(?=\.)"
 
 
@@ -54,6 +55,8 @@ class Levels:
         findings: Findings,
         say: Callable[[str], None],
         period: int = 0,
+        optimizers: Mapping[str, bool] = NO_OPTIMIZERS,
+        overlaps: bool = True,
     ) -> None:
         """`say` prints a line once for all ranks. With a `period`, the exchange has the deltas of a
         rule. They get only the first check, because the error share matters only to gradients."""
@@ -61,7 +64,7 @@ class Levels:
         self.findings, self.say, self.feeds_optimizer = findings, say, not period
         self.exact_steps = -(-setting.exact_steps // max(period, 1))  # those that are left
         # For each class of optimizer that takes the gradients, whether it is elementwise.
-        self.optimizers: dict[str, bool] = {}
+        self.optimizers = optimizers
         self.limits = Limits(setting.levels, "int4" if setting.has_rms else "int8", say)
         self.known: set[str] = set()  # the tensors that have been seen
         self.plans: dict[str, CompressionPlan] = {}  # by level, with the current limits
@@ -69,7 +72,7 @@ class Levels:
         self.strikes: dict[str, int] = {}  # windows in a row in which a named compressor errs
         self.cure: list[tuple[str, str]] = []  # the rules that the log has proposed
         self.is_captured = self.has_explained = False
-        self.overlaps = True  # with a compressor too
+        self.overlaps = overlaps  # with a compressor too
         self.is_leading = True  # its level is the job's
 
     def resume(self, name: str, limits: Mapping[str, str]) -> None:
@@ -98,9 +101,9 @@ class Levels:
         """Returns the fields of a LevelCost for each level that `auto` may select."""
         clock, levels, costs = self.choice.clock, self.setting.levels, []
         if not all(self.optimizers.values()):
-            levels = levels[:2]
+            levels = levels[:2]  # none and int8
         elif not self.optimizers:  # the script's own update is unknown
-            levels = levels[:3]
+            levels = levels[:3]  # all but int2
         for plan in map(self._plan_at, levels):
             if plan.name not in self.shares:
                 self.shares[plan.name] = plan.share(parameters, clock.width)

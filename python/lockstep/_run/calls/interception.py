@@ -96,7 +96,8 @@ class Interception(Observer):
         self.own = context.groups.own
         self.marks = Marks()
         self.lanes: dict[tuple[Any, str, str], Lane | None] = {}  # by group, kind and device
-        self.passes = Passes(self.marks, context.sums, self._end_step)
+        self.sums: list[Sums] = []
+        self.passes = Passes(self.marks, self.sums, self._end_step)
         self.in_flight: set[tuple[Lane, torch.device]] = set()  # those of this step's Works
         self.batching: set[Any] = set()  # the groups whose backend defers all calls
         self.operators = functional.Operators(self)
@@ -167,8 +168,8 @@ class Interception(Observer):
     def _forget_destroyed_groups(self) -> None:
         alive = torch_private.group_names()
         self.lanes = {key: lane for key, lane in self.lanes.items() if key[0] in alive}
-        for lanes in self.context.sums, self.context.gathers:
-            lanes[:] = (each for each in lanes if each.group in alive)
+        self.sums[:] = (each for each in self.sums if each.group in alive)
+        self.context.gathers[:] = (each for each in self.context.gathers if each.group in alive)
 
     def _new_lane(self, group: Any, kind: str) -> Lane | None:
         context = self.context
@@ -183,8 +184,8 @@ class Interception(Observer):
         # A script's own DDP hook has chosen its own format, and sends from callbacks.
         if not self.compresses or any(map(torch_private.ddp_comm_hooks, ddp.alive(self.models))):
             return None
-        context.sums.append(Sums(context, group, self.marks, kind))
-        return context.sums[-1]  # type: ignore[no-any-return]
+        self.sums.append(Sums(context, group, self.marks, kind))
+        return self.sums[-1]
 
     def kind_of(self, call: Call) -> str:
         """Returns the kind of a call's bytes. Unless a lane has observed it, that follows from its

@@ -287,7 +287,7 @@ class Sums(Lane):
         columns = {**segments, **{str(each): each for each in gaps}}
         inputs = {name: _cut(wholes, each) for name, each in columns.items()}
         outputs = {name: _cut(flat, each) for name, each in columns.items()}
-        average.exact_bytes += sum(each.nbytes for each in wholes)
+        average.meter.add_exact(sum(each.nbytes for each in wholes))
         reduce_columns(average, inputs, outputs, 1 / size if call.averages else 1.0)
         for part, result in zip(call.parts, flat):
             part.data.view(-1).copy_(result)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import gc
 import itertools
-import math
 import weakref
 from collections.abc import Sequence
 from typing import Any
@@ -24,23 +23,21 @@ from ..._base.auto_compression import Choice
 from ..._base.compression_plan import BUCKET_MIB
 from ..._base.exchange import Exchange
 from ..calls.call import scatters_by_all_reduce
-from ..calls.ledger import GRADIENTS
 from ..distributed.context import Context
 from ..distributed.ddp import CPU_BUCKET_MIB
-from ..distributed.groups import ranks_per_node
 from . import device_exchange
 from .accumulation import Increments
 from .codecs import Tensors
 from .device_exchange import CallExchange, DeviceExchange
 from .library_exchange import LibraryExchange, exclusively
 from .memory import lack_of_gpu_memory
+from .meter import Meter
 from .own_codec import OwnCodec
 from .ranks import Ranks
 
 SHARD_BUCKET_VALUES = 1 << 24  # bounds the temporary tensors of HSDP on a GPU
-MEASURED_STEPS = 3
+MEASURED_STEPS = 3  # of an exchange, before the log has its share of the bytes
 REMEMBERED_STEPS = 20  # without accumulation, after which its memory is freed
-NO_SAVING = 0.9  # a compressor that sends this share of the bytes gets a warning
 COMPRESSIBLE = (torch.float32, torch.bfloat16, torch.float16)
 
 
@@ -59,11 +56,14 @@ class Average:
         period: int = 0,
         scatters: bool = False,
         model: Sequence[int] = (),
+        source: str = "",
+        overlaps: bool = True,
     ) -> None:
         """Collective over the group. Once `owner` is gone, the next model of the group releases
         this one. With a `period`, it averages the deltas of a rule. If it `scatters`, the owner
         sends the gradients itself, and each rank receives a shard. Under `auto`, this and
-        end_step() are collective over all ranks of the `model`."""
+        end_step() are collective over all ranks of the `model`. `source` is that of the Meter, and
+        `overlaps` says whether compressed transfers run during the backward pass."""
         self.context, self.owner, self.scatters = context, weakref.ref(owner), scatters
         self.members = members = dist.get_process_group_ranks(process_group)
         nodes, setting = context.nodes(), context.options.compression
@@ -81,8 +81,10 @@ class Average:
         self.choice = Choice(setting.name, self.deciders, self._sum, context.directory.print)
         self.clock = self.choice.clock
         self.audit = Audit(self._sum, ranks.size, ranks.rank if scatters else None)
-        self.levels = Levels(setting, self.choice, self.audit, context.findings, self._say, period)
-        self.levels.optimizers = {} if period else context.stored.optimizer_kinds
+        parts = self.choice, self.audit, context.findings, self._say
+        kinds = {} if period else context.stored.optimizer_kinds
+        self.levels = Levels(setting, *parts, period, kinds, overlaps)
+        self.meter = Meter(context, ranks, source, scatters)
         if setting.levels:
             name, limits = self.deciders.broadcast_object(context.stored.choice(self.key))
             if name in setting.levels:
@@ -98,11 +100,8 @@ class Average:
         self.last_step = -1  # that of the previous pass
         self.steps = 0  # of the current exchange
         self.sizes: dict[str, int] = {}  # the bytes of its tensors
-        self.exact_bytes = 0  # the size of the reduce-scatters that would have done its work
         self.is_new = True
         self.counted: int | None = None  # the optimizer steps before the last exact pass
-        self.source = ""  # in the ledger, unless the owner counts its own bytes
-        self.reported = 0.0  # the share of the bytes in the log
         self._check_shared_memory()
         self._update()
         self.begin({})
@@ -121,28 +120,22 @@ class Average:
             return dist.all_reduce(sample, group=self.ranks.group, async_op=True)
 
     def add_transfer(self, *tensors: torch.Tensor) -> None:
-        """Tells the clock that these gradients are summed, and the ledger if it has a `source`."""
+        """Tells the clock and the ledger that these gradients are summed."""
         is_halved = self.scatters and not scatters_by_all_reduce(
             self.ranks.group, tensors[0].device
         )
         self.clock.add(*tensors, share=0.5 if is_halved else 1)
-        if self.context.ledger.is_counting and self.source:
-            half = self.ranks.scatter_bytes(sum(each.nbytes for each in tensors))[0]
-            exact, fewest = (
-                half if is_less else 2 * half for is_less in (is_halved, self.scatters)
-            )
-            counted = fewest if self.plan.label else exact
-            entry = self.context.ledger.add(GRADIENTS, self.source, exact, counted)
-            if self.plan.label:
-                entry.share = lambda: self.share() or 1
+        self.meter.enter(tensors, is_halved, compresses=bool(self.plan.label))
+
+    def _others(self) -> list[Average]:
+        return [e for e in self.context.averages if isinstance(e, Average) and e is not self]
 
     def _check_shared_memory(self) -> None:
         """Collective. Keeps the exchange exact if an all-to-all could crash NCCL."""
         setting = self.levels.setting
         names = {*setting.levels, setting.name, *(name for _, name in setting.rules)}
         # The connections of an earlier model already take their share of that memory.
-        others = (each for each in self.context.averages if each.ranks.group is self.ranks.group)
-        if any(each.ranks.connected for each in others):
+        if any(e.ranks.connected for e in self._others() if e.ranks.group is self.ranks.group):
             return
         if names & {"int8", "int4", "int2"} and "nccl" in dist.get_backend_config(self.ranks.group):
             lack = self.ranks.lack_of_shared_memory() if torch.cuda.is_initialized() else ""
@@ -163,12 +156,7 @@ class Average:
         """Restarts the audit and the count of bytes, for these tensors with the current plan."""
         self.audit.restart(self.plan, tensors)
         self.steps = self.measured_from = 0  # the latter is the end of the filling
-        self._restart_count()
-
-    def _restart_count(self) -> None:
-        self.ranks.sent = self.ranks.sent_off_node = self.exact_bytes = 0
-        if isinstance(self.exchange, LibraryExchange):
-            self.ranks.sent = -self.exchange.bytes_sent()
+        self.meter.restart()
 
     def create(self, buckets: Sequence[Tensors], per_call: bool = False) -> None:
         """Collective. Creates or replaces the exchange. The gradients are in the order in which
@@ -199,12 +187,13 @@ class Average:
                 exchange = Exchange(self, gradients, settings, self.group)
                 exchange.continue_from(squares)
             self.exchange = LibraryExchange(exchange, self.ranks.size)
+            self.meter.follow(self.exchange)
         self._warn_about_route(self.exchange)
 
     def drop_exchange(self) -> None:
         """Frees the exchange and its running RMS, because its tensors have changed."""
         self._free()
-        self.audit.normalised = set()
+        self.audit.forget_rms()
         self.begin({})
 
     def _free(self, keeps_rms: bool = False) -> None:
@@ -215,6 +204,7 @@ class Average:
                 self.squares = self.exchange.running_squares()
             self.exchange.free()
         self.exchange = None
+        self.meter.follow(None)
 
     def _own_codecs(self) -> list[OwnCodec]:
         parts = self.exchange.parts if isinstance(self.exchange, DeviceExchange) else ()
@@ -275,7 +265,7 @@ class Average:
             self.audit.after(gradients, 1 / self.ranks.size)
             if self.increments is not None:
                 self.increments.add(gradients)
-            self.exact_bytes += 2 * sum(self.sizes.get(name, 0) for name in gradients)
+            self.meter.add_exact(2 * sum(self.sizes.get(name, 0) for name in gradients))
 
     def end_step(self, parameters: Tensors, gradients: Tensors) -> bool:
         """Collective. Returns whether `plan` has changed, in which case there is no exchange. If
@@ -304,7 +294,7 @@ class Average:
         elif self.audit.steps <= self.audit.filled:
             self.measured_from = self.steps
             if self.audit.steps == self.audit.filled:
-                self._restart_count()
+                self.meter.restart()
         elif self.steps == self.measured_from + MEASURED_STEPS:
             self.report()
         return self.plan != before
@@ -345,7 +335,7 @@ class Average:
     def _release_abandoned(self) -> None:
         """Collective. Releases the earlier models of this group that all its ranks have dropped.
         The garbage collector cannot do it, because closing a connection is collective."""
-        earlier = [e for e in self.context.averages if e.layout == self.layout and e is not self]
+        earlier = [each for each in self._others() if each.layout == self.layout]
         if not earlier:
             return
         if any(each.owner() is not None for each in earlier):
@@ -363,43 +353,19 @@ class Average:
             self.context.groups.disconnect(group)
         self.context.averages.remove(self)
 
-    def share(self) -> float:
-        """Returns the share of the uncompressed bytes that the current exchange has sent, or 0."""
-        exchange, (exact, _) = self.exchange, self.ranks.scatter_bytes(self.exact_bytes)
-        sent = self.ranks.sent + (
-            exchange.bytes_sent() if isinstance(exchange, LibraryExchange) else 0
-        )
-        return sent / exact if exact and self.ranks.is_counted else 0
-
     def report(self) -> None:
-        """Prints the share of the bytes, unless an earlier line still holds."""
-        share, ranks = self.share(), self.ranks
-        if not ranks.is_counted:
-            self.context.note_once(
-                "the compressor runs collectives itself, so its bytes are unknown"
-            )
-        is_partial = not self.context.ledger.is_only(self.source)
-        if share and self.plan.label and is_partial:
-            self.context.report_ledger()
-            if share < NO_SAVING or self.audit.steps < self.audit.filled:
-                return
-        if not (share and self.plan.label) or math.isclose(share, self.reported, rel_tol=0.1):
-            return
-        self.reported = share
-        text = f"{self.plan.label} sends {100 * share:.3g} % of the bytes of "
-        text += "FSDP's reduce-scatter" if self.scatters else "an uncompressed all-reduce"
-        if len(ranks.stages) > 1 and ranks_per_node(ranks.hosts):  # a rank stands for its node
-            share = ranks.sent_off_node / ranks.scatter_bytes(self.exact_bytes)[1]
-            text += f", and {100 * share:.3g} % of the fewest that it sends out of a node"
-        if share >= NO_SAVING and self.audit.steps >= self.audit.filled and not self.plan.finer:
-            text = (
-                f"warning: {text}, so it saves nothing; 1-D tensors and those below "
-                "compress.min_elements are never compressed, and a low-rank compressor needs "
-                "matrices that are much larger than its rank"
-            )
-        elif self.audit.steps < self.audit.filled:
-            text += f", because its first {self.plan.fill_steps} steps send 16 bits"
-        self.context.directory.note(text)
+        self.meter.report(self.plan, is_filling=self.audit.steps < self.audit.filled)
+
+    def finish(self) -> float:
+        """Prints what is still unreported, and returns the logged share of the bytes, or 0."""
+        self.choice.flush()
+        self.report()
+        return self.meter.reported if self.plan.label else 0
+
+    @property
+    def may_encode_itself(self) -> bool:
+        """Returns whether the owner may apply the settings of an encoding without an exchange."""
+        return self.scatters or not self.meter.source
 
 
 def in_buckets(shards: Tensors) -> list[dict[str, torch.Tensor]]:

@@ -37,8 +37,7 @@ class Hook:
 
     def __init__(self, context: Context, model: DistributedDataParallel) -> None:
         self.process_group = model.process_group
-        self.average = Average(context, model.process_group, self)
-        self.average.source = sources[model]
+        self.average = Average(context, model.process_group, self, source=sources[model])
         self.model = weakref.ref(model)
         self.parameters: dict[str, torch.Tensor] = {}  # those in the buckets so far
         named = parameters_in(model.module)

@@ -23,8 +23,8 @@ from ..distributed.context import Context
 from .average import COMPRESSIBLE, Average, in_buckets
 from .reduce_scatter import ReduceScatter
 
+SOURCE = "HSDP's all-reduce"
 _context: Context | None = None  # set if the job compresses; tests and benchmarks inspect it
-_in_pass: dict[StepClock, Any] = {}  # the clocks of a GPU's backward pass, and its compute stream
 
 
 class Replicas:
@@ -36,8 +36,7 @@ class Replicas:
     """
 
     def __init__(self, context: Context, group: Any, model: list[int]) -> None:
-        self.average = Average(context, group, self, model=model)
-        self.average.levels.overlaps, self.average.source = False, "HSDP's all-reduce"
+        self.average = Average(context, group, self, model=model, source=SOURCE, overlaps=False)
         self.pending = False
         # These are FSDP's records of the parameters, because to_empty() and loading replace the
         # tensors.
@@ -128,7 +127,7 @@ def _layers_to_compress(
             yield layer, groups[0]
 
 
-def _compress(context: Context, model: torch.nn.Module) -> None:
+def _compress(context: Context, model: torch.nn.Module, passes: BackwardPass) -> None:
     """Collective. Attaches the compressor to the model's FSDP2 layers that do not have it yet."""
     layers: list[Any] = list(filter(private.is_fsdp_layer, modules_in(model).values()))
     names = {id(each): name for name, each in parameters_in(model).items()}
@@ -150,30 +149,40 @@ def _compress(context: Context, model: torch.nn.Module) -> None:
         else:
             layer.set_custom_reduce_scatter(stand_ins[ranks])
     for layer in layers:
-        for callback in _in_pass.clear, *(each.after_backward for each in stand_ins.values()):
+        for callback in passes.end, *(each.after_backward for each in stand_ins.values()):
             private.after_fsdp_backward(layer, callback)
 
 
-def _before_reduce(
-    records: list[Any], gradients: list[Any], *arguments: object, **named: object
-) -> None:
-    """Notes a call of FSDP's foreach_reduce(), whose records omit the unused parameters."""
-    for each in *arguments, *named.values():
-        if isinstance(each, ReduceScatter):
-            each.records = records
-        if isinstance(each, (Replicas, ReduceScatter)) and gradients[0].is_cuda:
-            each.average.clock.overlap(gradients[0].device)
-            _in_pass[each.average.clock] = torch.cuda.current_stream(gradients[0].device)
+class BackwardPass:
+    """Follows FSDP's backward pass for the stand-ins, which see only their own collectives."""
 
+    def __init__(self) -> None:
+        self.streams: dict[StepClock, Any] = {}  # the compute stream of each clock in this pass
 
-def _time_wait(wait_event: Callable[[Any, Any], None], stream: Any, event: Any) -> None:
-    """Times the waits of the compute stream for FSDP's streams. Those for all-gathers count too,
-    because they queue up after the gradients."""
-    with contextlib.ExitStack() as timers:
-        for clock, compute in _in_pass.items():
-            if stream == compute == torch.cuda.current_stream(compute.device):
-                timers.enter_context(clock.waiting(compute.device))
-        wait_event(stream, event)
+    def before_reduce(
+        self, records: list[Any], gradients: list[Any], *arguments: object, **named: object
+    ) -> None:
+        """Precedes FSDP's private foreach_reduce(), which reduces the gradients of one layer. A
+        stand-in is among its arguments, at a position that PyTorch does not guarantee."""
+        for each in *arguments, *named.values():
+            if isinstance(each, ReduceScatter):
+                each.expect(records)
+            # On a GPU, FSDP reduces on another stream while the pass continues.
+            if isinstance(each, (Replicas, ReduceScatter)) and gradients[0].is_cuda:
+                each.average.clock.overlap(gradients[0].device)
+                self.streams[each.average.clock] = torch.cuda.current_stream(gradients[0].device)
+
+    def time_wait(self, wait_event: Callable[[Any, Any], None], stream: Any, event: Any) -> None:
+        """Times the waits of the compute stream for FSDP's streams. Those for all-gathers count
+        too, because they queue up after the gradients."""
+        with contextlib.ExitStack() as timers:
+            for clock, compute in self.streams.items():
+                if stream == compute == torch.cuda.current_stream(compute.device):
+                    timers.enter_context(clock.waiting(compute.device))
+            wait_event(stream, event)
+
+    def end(self) -> None:
+        self.streams.clear()
 
 
 def install(context: Context) -> None:
@@ -181,6 +190,7 @@ def install(context: Context) -> None:
     global _context
     _context = context if context.compresses else None
     within_nodes = sharding.WithinNodes(context) if context.options.shards_within_nodes else None
+    passes = BackwardPass()
 
     def initialise_and_prepare(initialise: Callable[[Any], None], state: Any) -> None:
         root = private.uninitialised_fsdp_root(state)
@@ -188,14 +198,14 @@ def install(context: Context) -> None:
         if root is not None and within_nodes is not None:
             within_nodes.before_first_pass(root)
         if root is not None and context.compresses:
-            _compress(context, root)
+            _compress(context, root, passes)
 
     def patch() -> None:
         with contextlib.suppress(KeyError, AttributeError):  # FSDP2 is there from PyTorch 2.6 on
             patches.wrap(patches.FSDP_START, initialise_and_prepare)
-            patches.precede(patches.FSDP_REDUCE, _before_reduce)
+            patches.precede(patches.FSDP_REDUCE, passes.before_reduce)
             if context.options.compression.levels:
-                patches.wrap(patches.STREAM_WAIT, _time_wait)
+                patches.wrap(patches.STREAM_WAIT, passes.time_wait)
             if within_nodes is not None:
                 patches.wrap(f"{patches.FSDP}.fully_shard", within_nodes.shard)
 

@@ -68,6 +68,9 @@ class Ranks:
         and the fewest that leave its node. An all-reduce sends twice as many."""
         return size * (1 - 1 / self.size), size * (1 - 1 / self.nodes) / self.neighbours
 
+    def restart_count(self) -> None:
+        self.sent = self.sent_off_node = 0.0
+
     def _count(self, sent: float, off_node: float) -> None:
         self.sent += sent
         self.sent_off_node += off_node

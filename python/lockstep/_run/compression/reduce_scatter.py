@@ -25,6 +25,8 @@ from .encoding import BLOCK, Operations, Padded, State
 from .normalised import Squares
 from .ranks import Ranks
 
+SOURCE = "FSDP2's reduce-scatter"
+
 
 def reduce_scatter(
     operations: Operations,
@@ -95,8 +97,7 @@ class ReduceScatter:
 
     def __init__(self, context: Context, group: Any, model: list[int]) -> None:
         self.context = context
-        self.average = Average(context, group, self, scatters=True, model=model)
-        self.average.source = "FSDP2's reduce-scatter"
+        self.average = Average(context, group, self, scatters=True, model=model, source=SOURCE)
         self.parameters: dict[str, Any] = {}  # FSDP's records
         self.records: list[Any] = []  # those of the next call
         self.pending = False
@@ -105,6 +106,10 @@ class ReduceScatter:
     @functools.cached_property
     def names(self) -> dict[int, str]:
         return {id(record): name for name, record in self.parameters.items()}
+
+    def expect(self, records: list[Any]) -> None:
+        """Notes the parameters whose gradients the next call has. FSDP omits unused ones."""
+        self.records = records
 
     @staticmethod
     def allocate(size: Sequence[int], *, dtype: torch.dtype, device: torch.device) -> Tensor:
@@ -120,7 +125,7 @@ class ReduceScatter:
     ) -> None:
         average, records = self.average, self.records
         self.pending, self.records = True, []
-        average.exact_bytes += input_tensor.nbytes
+        average.meter.add_exact(input_tensor.nbytes)
         average.add_transfer(input_tensor)
         with average.clock.blocking(input_tensor.device), self.context.groups.own_traffic():
             if average.plan.label and records:

@@ -4,12 +4,14 @@ whether they were applied."""
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 from ..._base.audit.levels import Findings
+from ..._base.compression_plan import CompressionPlan
 from ..._base.settings import for_library
 from ..._base.torch_private import group_timeout
 from ..calls.ledger import Ledger
+from ..compression.stored import Stored
 from ..options import Options
 from ..run_directory import RunDirectory
 from .groups import Groups
@@ -19,6 +21,28 @@ NOISY = ("powersgd", "ef_sign", "sign_vote")
 LEAST_DEADLINE_S = 1800  # for a slow first step
 
 
+class Compression(Protocol):
+    """What the job needs of the owner of an exchange. ../compression/average.py implements it."""
+
+    plan: CompressionPlan
+
+    @property
+    def is_settled(self) -> bool: ...
+    @property
+    def may_encode_itself(self) -> bool: ...
+    def finish(self) -> float: ...
+    def state_dicts(self) -> list[dict[str, Any]]: ...
+
+
+class Lossless(Protocol):
+    """What the job needs of a lane of ../calls/gathers.py."""
+
+    group: Any  # a process group of PyTorch
+
+    @property
+    def is_on(self) -> bool: ...
+
+
 @dataclass
 class Context:
     """What all models of a job share whose communication Lockstep changes."""
@@ -26,10 +50,9 @@ class Context:
     options: Options
     groups: Groups
     directory: RunDirectory
-    stored: Any  # that of ../compression/stored.py
-    averages: list[Any] = field(default_factory=list)  # each Average that is not released
-    sums: list[Any] = field(default_factory=list)  # the lanes of ../calls/sums.py
-    gathers: list[Any] = field(default_factory=list)  # those of gathers.py that have begun
+    stored: Stored
+    averages: list[Compression] = field(default_factory=list)  # those that are not released
+    gathers: list[Lossless] = field(default_factory=list)  # those that have begun
     used_lines: set[str] = field(default_factory=set)  # of collectives.gradients
     ledger: Ledger = field(default_factory=Ledger)
     findings: Findings = field(default_factory=Findings)
@@ -55,13 +78,10 @@ class Context:
     def finish(self, stopped: bool) -> dict[str, object]:
         """Collective. Reports and stores what the exchanges have done, and returns fields of
         summary.json."""
-        for each in self.averages:
-            each.choice.flush()
-            each.report()
+        shares = [share for each in self.averages if (share := each.finish())]
         self.stored.finish(
             stopped, [state for each in self.averages for state in each.state_dicts()]
         )
-        shares = [each.reported for each in self.averages if each.reported and each.plan.label]
         if any(each.is_on for each in self.gathers):
             self.report_ledger()
         if self.ledger.reported:
@@ -158,7 +178,7 @@ class Context:
         if key in ("compress.name", "compress.exact_steps"):  # the library gets their results
             return self.is_applied()
         is_of_encoding = key.endswith((".rotate", ".rounding", ".rules", ".min_elements"))
-        return is_of_encoding and any(each.scatters or not each.source for each in self.averages)
+        return is_of_encoding and any(each.may_encode_itself for each in self.averages)
 
     def has_warned_about(self, key: str) -> bool:
         """Returns whether a warning that compression is not applied already covers this setting."""

@@ -66,7 +66,7 @@ class TorchLinks(Links):
             self.deltas.clock.add(*deltas.values())
             with self.deltas.clock.waiting(self.device):
                 self.deltas.send(deltas, complete=True)
-        share = self.deltas.share()
+        share = self.deltas.meter.share()
         if self.deltas.end_step(deltas, {}) and deltas:
             self.violation = DIFFERENT if self.deltas.audit.failure == DIFFERENT else ""
             self.plan(deltas)

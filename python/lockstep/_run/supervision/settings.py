@@ -6,6 +6,8 @@ that Python reads itself.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from torch.optim import Optimizer
 
 from ..._base.library import ask_private
@@ -22,8 +24,9 @@ LANES_BY_STEP = 12  # the script's own sums have been observed by then
 class Settings(Observer):
     """Notes the unused settings once the script's first steps have set up all communication."""
 
-    def __init__(self, context: Context) -> None:
-        self.context = context
+    def __init__(self, context: Context, lanes: Sequence[object]) -> None:
+        """`lanes` is the list in which those of the script's own sums appear."""
+        self.context, self.lanes = context, lanes
         self.directory = context.directory
         options, ranks = context.options, len(context.groups.everyone)
         self.is_reported = False
@@ -48,8 +51,7 @@ class Settings(Observer):
             )
 
     def after_step(self, step: int, optimizer: Optimizer | None = None) -> None:
-        context = self.context
-        awaits_lanes = context.sums or "collectives.lossless" in context.options.settings
+        awaits_lanes = self.lanes or "collectives.lossless" in self.context.options.settings
         if self.is_reported or step < (LANES_BY_STEP if awaits_lanes else EXPECTED_BY_STEP):
             return
         # A synchronisation rule reads the settings of its exchange at its first outer step.
