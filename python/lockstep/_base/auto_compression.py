@@ -87,17 +87,20 @@ class Choice:
         """Collective. Gathers the times of all ranks, and applies the first rank's decision."""
         clock, (rank, ranks) = self.clock, self.group.place[:2]
         own = clock.read(waits=self.steps <= FIRST_STEPS)[:MOST_STEPS]
+        # Each rank fills only its own table, so the sum gathers them. A table's first row is a
+        # header, and each further row has the times of a step.
         zeros = torch.zeros(ranks, 1 + MOST_STEPS, len(STEP_TIMES + PROBE_TIMES), **ON_HOST)
         zeros[rank, 0, 0], zeros[rank, 0, 1] = len(own), self.is_off
         zeros[rank, 1 : 1 + len(own)] = zeros.new_tensor(own).view(-1, zeros.shape[2])
         times = yield from self._sum(zeros)
-        if times[:, 0, 1].any():
+        counts, are_off = times[:, 0, 0], times[:, 0, 1]
+        if are_off.any():
             self.name = "none"
             self.stop()
             return
-        count = int(times[:, 0, 0].min())
+        count = int(counts.min())
         ended, clock.ended = clock.ended[:count], clock.ended[count:]
-        decision = torch.zeros(5, **ON_HOST)
+        decision = torch.zeros(5, **ON_HOST)  # only the first rank fills it, so the sum is its own
         if rank == 0:
             name, *others = self._decide(list(zip(ended, times[:, 1:].unbind(1))), costs)
             decision = decision.new_tensor([LEVELS.index(name), *others, self.reply["parts"]])

@@ -18,9 +18,20 @@ FAR_OFF = ("topk", "shared_topk", "random_k", "ef_sign", "sign_vote", "own")
 ERROR_BOUNDS = {"none": 0.02, "bf16": 0.02, "fp16": 0.02, "int8": 0.02, "int4": 0.1}
 # The most that the normalised format can add, with units that barely fit or with plain blocks.
 NORMALISED_BOUNDS = {"int8": 0.2, "int4": 0.4}
-LEVEL_BYTES = {"int8": 258 / 256, "int4": 130 / 256, "int2": 66 / 256}  # per value
+FEEDBACK_GROWTH = 3
+# The smallest cosines with the true mean: any result passes, any but one in the opposite direction,
+# or only one that is clearly related to it. Those of 128 unrelated values scatter by about 0.09.
+ANY_DIRECTION, NOT_OPPOSITE, RELATED = -1, -0.9, 0.2
+LEVEL_BYTES = {"int8": 258 / 256, "int4": 130 / 256, "int2": 66 / 256}  # per value, with the scale
 FIRST_BUCKET_MIB, BUCKET_MIB = 1, 25  # the defaults of exchange.*
 FILL_STEPS = 8  # in which the normalised format sends bfloat16, as in comm/compress/codes.h
+
+
+class Tolerance(NamedTuple):
+    """What the audit accepts from a working compressor. The cosine counts only without a bound."""
+
+    error: float  # the largest squared error, where 1 is as large as the tensor itself
+    cosine: float = ANY_DIRECTION
 
 
 class CompressionPlan(NamedTuple):
@@ -94,7 +105,7 @@ class CompressionPlan(NamedTuple):
         return self._replace(
             name=self.name.replace("int2", "int4"),
             rules=[(pattern, name.replace("int2", "int4")) for pattern, name in self.rules],
-            levels=self.levels[:3],
+            levels=self.levels[:3],  # all but int2
             has_rms=False,
         )
 
@@ -119,21 +130,23 @@ class CompressionPlan(NamedTuple):
         settings, sides = self.on_device[chosen], len(gradient) + size // len(gradient)
         return chosen if size >= settings["min_ratio"] * settings["rank"] * sides else "none"
 
-    def tolerance(self, compressor: str, keeps_residuals: bool) -> tuple[float, float]:
-        """Returns the largest relative squared error of a compressor's results, and for one
-        without such a bound their smallest cosine with the true mean. An error of 1 is as large as
-        the tensor, a cosine of -0.9 rejects only the opposite direction, and one of -1 nothing."""
+    def tolerance(self, compressor: str, keeps_residuals: bool) -> Tolerance:
+        """Returns how far the results of a compressor may be from the true mean."""
         settings = self.on_device.get(compressor, {})
-        if compressor == "int2":  # a block with zeros has only three levels
-            return math.inf, -0.9 if self.rounds_per_hop else 0.2
-        if compressor == "int4" and (self.rounds_per_hop or not settings.get("rotate")):
-            return 1, -1
+        if compressor == "int2":
+            # A block with zeros has only three levels, and each hop of a ring adds to the error.
+            return Tolerance(math.inf, NOT_OPPOSITE if self.rounds_per_hop else RELATED)
+        # Without the rotation, one outlier can round the rest of its block to zero.
+        is_coarse = self.rounds_per_hop or not settings.get("rotate")
+        if compressor == "int4" and is_coarse:
+            return Tolerance(1)
         if settings.get("normalise") and self.has_rms:
-            return NORMALISED_BOUNDS[compressor], -1
+            return Tolerance(NORMALISED_BOUNDS[compressor])
         # With error feedback, a step can bring mostly earlier gradients.
         has_feedback = keeps_residuals and settings.get("feedback", compressor != "none")
-        bound = ERROR_BOUNDS.get(compressor, math.inf) * (3 if has_feedback else 1)
-        return bound, 0.2 if compressor == "own" and not has_feedback else -0.9
+        bound = ERROR_BOUNDS.get(compressor, math.inf) * (FEEDBACK_GROWTH if has_feedback else 1)
+        is_of_this_step = compressor == "own" and not has_feedback
+        return Tolerance(bound, RELATED if is_of_this_step else NOT_OPPOSITE)
 
     def settings_after(self, given: CompressionPlan) -> dict[str, object]:
         """Returns the settings that turn the given plan into this one, for the library."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import statistics
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -44,8 +45,9 @@ class Step:
         step, probe = [math.inf] * len(STEP_TIMES), [math.inf] * len(PROBE_TIMES)
         if self.probe:
             seconds = list(map(_seconds, self.probe_marks, self.probe_marks[1:]))
-            bulk_s, *halves_s = seconds[::2]
-            probe = [sorted(seconds[1::2])[1], bulk_s, min(halves_s)]
+            # In the order of StepClock.probe(), a single value follows each larger all-reduce.
+            (bulk_s, *halves_s), latencies_s = seconds[::2], seconds[1::2]
+            probe = [statistics.median(latencies_s), bulk_s, min(halves_s)]
         if self.sizes:
             wait_s = sum(_seconds(*each) for each in self.waits)
             overlap_s = _seconds(self.first_bucket, self.ended) if self.first_bucket else 0

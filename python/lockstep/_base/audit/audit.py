@@ -29,6 +29,9 @@ LARGEST_ERROR = 1.5  # in root mean squares; a few values of a sparse tensor mus
 LARGEST_BIAS = 0.1  # of the squared error along the mean; a factor of 2 gives 0.25
 LOST = 10  # a weight whose squared error is this many times its signal no longer learns
 LOST_SHARE = 0.04  # of a tensor's weights may be lost; its error share does not show them
+PARALLEL = 0.95  # from this cosine on, a result is taken for a multiple of the true mean
+DENSE = 0.9  # a sample needs this share of values that are not zero to have a direction
+ALL_UNBOUNDED = ""  # in `strikes`, it stands for all tensors without an error bound
 DIFFERENT = "the ranks have decoded different values"
 
 
@@ -42,6 +45,16 @@ class Share(NamedTuple):
     seen: float  # the mean square of the sampled gradients, relative to that of all
 
 
+def _cosines(decoded: Tensor, exact: Tensor) -> Tensor:
+    """Returns the cosine of each row with the true one. It is 0 for a wrong multiple of that, and
+    NaN if it means nothing: a sparse result has no direction, and a sketch has another length."""
+    doublings = (decoded.norm(dim=1) / exact.norm(dim=1)).log2().abs()
+    cosines = torch.cosine_similarity(decoded, exact)
+    is_multiple = (cosines > PARALLEL) & (doublings > 2)
+    is_comparable = (decoded.count_nonzero(1) > DENSE * VALUES) & (doublings < 1)
+    return cosines.where(is_comparable, math.nan).where(~is_multiple, 0)
+
+
 class Audit:
     """Audits the exchanges of one model. Each step calls before(), after() and end_step()."""
 
@@ -50,7 +63,8 @@ class Audit:
         self.all_reduce, self.ranks, self.shard = all_reduce, ranks, shard
         self.steps = self.evaluated = 0
         self.failure = ""  # why the results cannot be trusted
-        self.flag = self.any_flag = False  # each audit passes the former on to all ranks
+        # The owner's input and output: an audit tells all ranks whether any has set its `flag`.
+        self.flag = self.any_flag = False
         self.normalised: set[str] = set()  # the tensors with a running RMS
         self.filled = 0  # the step from which it has the format's own bits
         self.restart(CompressionPlan("none", {}), {})
@@ -136,6 +150,7 @@ class Audit:
         return shares
 
     def _evaluate(self, sample: Sample) -> dict[str, Share]:
+        """Checks an audit and adds it to its window. Returns the shares if that ends with it."""
         self.evaluated += 1
         if (found := sample.read()) is None:
             self.failure = DIFFERENT
@@ -167,12 +182,7 @@ class Audit:
         exact, decoded = found.exact, found.decoded
         errors = (decoded - exact).clamp(-LARGEST_ERROR, LARGEST_ERROR)
         biases = (errors * exact).mean(1).square() / exact.square().mean(1)
-        # A sparse result has too few values for a direction, and a sketch has another length.
-        lengths = (decoded.norm(dim=1) / exact.norm(dim=1)).log2().abs()
-        cosines = torch.cosine_similarity(decoded, exact)
-        is_multiple = (cosines > 0.95) & (lengths > 2)  # it counts as unrelated
-        is_comparable = (decoded.count_nonzero(1) > 0.9 * VALUES) & (lengths < 1)
-        cosines = cosines.where(is_comparable, math.nan).where(~is_multiple, 0)
+        cosines = _cosines(decoded, exact)
         sizes = errors.square().mean(1), (decoded - exact).square().mean(1) * found.scale
         rows = torch.stack([*sizes, biases, cosines, found.is_empty], 1).tolist()
         earlier, self.strikes, unbounded = self.strikes, {}, {}
@@ -183,11 +193,13 @@ class Audit:
             elif error > bound or bias > LARGEST_BIAS:
                 # After a spike, error feedback releases an error that shrinks quickly.
                 count, last = earlier.get(name, (0, 0))
-                self.strikes[name] = 1 + count if absolute > last / 4 else 1, absolute
+                persists = absolute > last / 4
+                self.strikes[name] = count + 1 if persists else 1, absolute
         failed = [name for name, (count, _) in self.strikes.items() if count >= STRIKES]
-        if set(unbounded.values()) == {True}:
-            self.strikes[""] = earlier.get("", (0, 0))[0] + 1, 0
-            failed += unbounded if self.strikes[""][0] >= STRIKES_WITHOUT_BOUND else ()
+        if set(unbounded.values()) == {True}:  # a single one may be far off by chance
+            count = earlier.get(ALL_UNBOUNDED, (0, 0))[0] + 1
+            self.strikes[ALL_UNBOUNDED] = count, 0
+            failed += unbounded if count >= STRIKES_WITHOUT_BOUND else ()
         if failed:
             self.failure = f"the decoded values of {listing(failed)} are far from the true mean"
 

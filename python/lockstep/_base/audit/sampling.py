@@ -20,7 +20,7 @@ from ..reduction import Reduction, Sum
 from ..torch_private import foreach_norm
 
 VALUES = 128  # of each tensor
-HASH_BITS, HASH_MODULUS = 20, 1_000_003
+HASH_BITS, HASH_MODULUS = 20, 1_000_003  # a prime that fits into those bits
 SMALLEST = 1e-18  # below this, the squares in a norm underflow
 
 # Starts to sum a tensor over the ranks in place, and returns a handle with wait(), or None.
@@ -39,6 +39,11 @@ def sum_with(group: Group) -> AllReduce:
 def _new(tensors: Mapping[str, Tensor], known: Mapping[str, object]) -> dict[str, Tensor]:
     """Returns real views of the tensors that are not known yet."""
     return {name: real(each.resolve_conj()) for name, each in tensors.items() if name not in known}
+
+
+def _underflow(dtype: torch.dtype) -> float:
+    """Returns an error that the type itself can cause near zero: four of its smallest steps."""
+    return 4 * torch.finfo(dtype).tiny * torch.finfo(dtype).eps
 
 
 class Places:
@@ -134,7 +139,7 @@ class Sample:
         if self.shard is None and (bits % self.ranks).any():
             return None
         constants = [
-            (self.inputs[name][2], factor, 4 * (info := torch.finfo(each.dtype)).tiny * info.eps)
+            (self.inputs[name][2], factor, _underflow(each.dtype))
             for name, (each, _, factor) in self.outputs.items()
         ]
         sizes, factors, steps = bits.new_tensor(constants).T

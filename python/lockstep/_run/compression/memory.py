@@ -18,7 +18,7 @@ def _state_bytes(plan: CompressionPlan, compressor: str) -> int:
     settings = plan.on_device.get(compressor, {"feedback": True})
     if not (settings.get("normalise") or settings.get("feedback")):
         return 0
-    return 2 if compressor.startswith("int") else 8
+    return 2 if compressor.startswith("int") else 8  # the integer formats store 16 bits
 
 
 def lack_of_gpu_memory(

@@ -16,6 +16,7 @@ from torch import Tensor
 from ..._base.compression_plan import FILL_STEPS
 from .rotation import SIDE, random_bits, rotate, rotation
 
+# codes.h explains these constants, under the same names.
 MEMORY_STEPS, FILL_BITS = 50, 16
 LEAST_SQUARE, LEAST_EXTENT, NUDGE = 0x2180, 1e-30, 2**-12
 UNIT_SCALE, INFINITE_SCALE, PLAIN_BLOCK = 0x3F80, 0x7F80, -0x8000
@@ -30,12 +31,14 @@ class Squares(NamedTuple):
     age: int = 0  # the earlier exchanges, up to MEMORY_STEPS
 
     def units(self, blocks: Tensor) -> Tensor:
+        """Returns the rough root of each mean square, by halving its exponent: unit_of()."""
         if self.rows is None:
             return blocks.new_ones(1, blocks.shape[-1])
         return ((self.rows >> 1) + 0x1FC0).where(self.rows != 0, 0).view(torch.bfloat16).float()
 
 
 def _upper_halves(values: Tensor) -> Tensor:
+    """Returns the bits of the nearest bfloat16 values."""
     return ((values.view(torch.int32) + 0x8000) >> 16).short()
 
 
@@ -79,10 +82,11 @@ def _rotated(values: Tensor, extents: Tensor, squares: Squares) -> tuple[Tensor,
     units, bits = squares.units(values), squares.bits
     quotients = values / units.where(units > 0, 1)
     of_values, of_units, total = (_total(each * each) for each in (values, units, quotients))
+    # Dividing by the units may multiply the squared error of the 256 values by at most 16.
     is_precise = total * of_units < of_values * (16 * 256)
     fits = is_precise & ((units > 0) == (values != 0)).all(1, keepdim=True)
     rotated = rotate(quotients)
-    roots = ((total.view(torch.int32) >> 1) + 0x1FC00000).view(torch.float32)
+    roots = ((total.view(torch.int32) >> 1) + 0x1FC00000).view(torch.float32)  # rough_root()
     inverses = torch.full_like(roots, LEVELS_PER_UNIT[bits]) / roots
     levels = (rotated * inverses + 2 ** (bits - 1)).clamp_(0, 2**bits - 1).short()
     products = _total(rotated * (2 * levels + 1 - 2**bits))
@@ -123,6 +127,7 @@ def update(blocks: Tensor, squares: Squares) -> None:
         return
     values, _, is_usable = _shrunk(blocks)
     old = rows.view(torch.bfloat16).float()
+    # Once the squares are filled, a spike raises one by at most (16 - 1) / MEMORY_STEPS.
     most = (16 * old).where((rows != 0) & (squares.age >= FILL_STEPS), 1)
     new = values.square().minimum(most)
     new.sub_(old).mul_(1 / min(squares.age + 1, MEMORY_STEPS)).add_(old)

@@ -1,4 +1,8 @@
-"""The rotation of a block, as in comm/compress/cpu/hadamard.h."""
+"""The rotation of a block, as in comm/compress/cpu/hadamard.h, which spreads outliers over it.
+
+The block is a square. It gets random signs, and a Walsh-Hadamard transform of each column. Then row
+r is shifted cyclically by r columns, so that a second transform mixes all values.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +13,7 @@ from torch import Tensor
 
 SIDE = 16  # the rotation treats a block as a square
 BLOCK = SIDE * SIDE
+SIGN_KEY = 0x5BD1E995  # that of with_random_sign() in comm/compress/codes.h
 
 
 def random_bits(keys: Tensor) -> Tensor:
@@ -21,12 +26,14 @@ def random_bits(keys: Tensor) -> Tensor:
 
 
 @functools.lru_cache(maxsize=None)
-def _factors_and_turns(device: torch.device) -> tuple[Tensor, Tensor]:
-    """Returns each value's random sign / SIDE, and the indices that turn row r by r columns."""
-    is_negative = random_bits(torch.tensor(0x5BD1E995, dtype=torch.int32, device="cpu")) < 0
+def _signs_and_shifts(device: torch.device) -> tuple[Tensor, Tensor]:
+    """Returns the random sign of each place, divided by SIDE so that the rotation keeps the norm,
+    and the place from which the shift of the rows takes its value."""
+    is_negative = random_bits(torch.tensor(SIGN_KEY, dtype=torch.int32, device="cpu")) < 0
     places = torch.arange(BLOCK, device="cpu")
-    turns = places - places % SIDE + (places + places // SIDE) % SIDE
-    return (1 - 2 * is_negative.float()).div_(SIDE).to(device), turns.to(device)
+    rows, columns = places // SIDE, places % SIDE
+    shifts = rows * SIDE + (columns + rows) % SIDE
+    return (1 - 2 * is_negative.float()).div_(SIDE).to(device), shifts.to(device)
 
 
 def _transform_columns(blocks: Tensor) -> Tensor:
@@ -38,8 +45,8 @@ def _transform_columns(blocks: Tensor) -> Tensor:
 
 def rotate(blocks: Tensor) -> Tensor:
     """Returns the rotated blocks. It adds in the order of the kernels, so it has their bits."""
-    factors, turns = _factors_and_turns(blocks.device)
-    return _transform_columns(_transform_columns(blocks * factors).index_select(1, turns))
+    signs, shifts = _signs_and_shifts(blocks.device)
+    return _transform_columns(_transform_columns(blocks * signs).index_select(1, shifts))
 
 
 @functools.lru_cache(maxsize=None)

@@ -90,10 +90,14 @@ class Agent:
         if not self.was_signalled and self._have_hosts_changed(code):
             _print("the hosts have changed; meeting them again")
             self._restart(self.restarts)
-        is_final = code in FINAL and self._facts().get("needs_memory") != self.restarts
+        # A stop for lack of memory has the code of any stop, but a restart frees that memory.
+        needs_memory = self._facts().get("needs_memory") == self.restarts
+        is_final = code in FINAL and not needs_memory
         if is_final or self.was_signalled or self.restarts >= self.max_restarts:
             # torchrun too leaves the rendezvous open after a signal, for the same command.
-            if code != STOPPED and not self.was_signalled and (self.serves or not self.token):
+            may_continue_later = code == STOPPED or self.was_signalled
+            owns_rendezvous = self.serves or not self.token
+            if owns_rendezvous and not may_continue_later:
                 with contextlib.suppress(Exception):
                     self.close_rendezvous()
             self._exit(code, is_regular=code == 0)
@@ -105,9 +109,11 @@ class Agent:
         facts, is_elastic = self._facts(), ELASTIC in os.environ
         if code == STOPPED:  # only the host that gets SIGTERM leaves, whereas SIGUSR1 stops the job
             return is_elastic and facts.get("reason") == "SIGTERM"
-        if code != COMMUNICATION or "run" in facts or not (is_elastic or self.max_restarts):
+        has_failed_to_meet = code == COMMUNICATION and "run" not in facts
+        may_restart = is_elastic or self.max_restarts > 0
+        if not (has_failed_to_meet and may_restart):
             return False
-        # The script has not begun, perhaps because the store was about to end.
+        # If another host's store has been replaced since, this host has met one that was ending.
         return bool(self.token) and not self.serves and self._read_token() != self.token
 
     def _read_token(self) -> str:
@@ -118,6 +124,8 @@ class Agent:
         return ""
 
     def _restart(self, restarts: int) -> NoReturn:
+        """Replaces this process. The next one keeps the run directory, and waits until the store
+        that is `ending` has gone."""
         run = self._facts().get("run")
         ending = self.token if run and not self.serves else ""
         self.file.write_text(json.dumps(dict(run=run or self.earlier.get("run"), ending=ending)))

@@ -85,9 +85,8 @@ class Lifeline:
         """Reports a pause of the link, and ends the job if a stop signal comes during one, because
         the ranks could not agree on a step."""
         reported: set[str] = set()
-        is_first = (
-            self.arrival.nodes.index(self.arrival.nodes[self.arrival.rank]) == self.arrival.rank
-        )
+        nodes, rank = self.arrival.nodes, self.arrival.rank
+        is_first = nodes.index(nodes[rank]) == rank  # of its node
         while self.thread.is_alive():
             silent = {k for k, v in sockets.silences(self.connections).items() if v > WARN_AFTER_S}
             number = max(self.stop_signal(), *signal.sigpending() & STOP_SIGNALS, 0)

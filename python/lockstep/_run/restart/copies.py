@@ -60,6 +60,7 @@ class Copies:
         """Returns the files that all disks need."""
         stores, latest = self.offers.stores, self.latest
         saves = [each for store in stores for each in store.saves.items() if self._belongs(*each)]
+        # Of saves with one name, that of the latest launch prevails, and then the first store's.
         chosen = dict(sorted(saves[::-1], key=lambda each: each[1].launch.number))
         if latest.name in stores[latest.store].saves:
             chosen.pop(latest.name, None)  # the last entry prevails
@@ -140,7 +141,9 @@ class Copies:
             path = offers.path_of(name)
             if not (path.is_file() and READ_BY_PYTHON.search(str(path))):
                 return Plan(problem=(f"{shown(path)} differs or cannot be written", IN_THE_WAY))
-        fits = not (mirrored and offers.needs_path) and self._makes_room(direct, "")
+        # A script that gets a path reads all files from one place, so none or all are mirrored.
+        is_split = bool(mirrored) and offers.needs_path
+        fits = not is_split and self._makes_room(direct, "")
         if offers.needs_path and not fits:
             direct, mirrored, fits = [], list(self.wanted), True
         received = [name for name in mirrored if not self._has(1, name)]

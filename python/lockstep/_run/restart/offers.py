@@ -118,7 +118,8 @@ class Offers:
         """Returns the listing of a store. A run that has never left its disk needs none."""
         launches = [Launch(*each) for _, each in self.ledger.launches] or [Launch()]
         store, keeper = Store(launches[-1].number), self.disks.rank
-        if self.resumes and (self.disks.are_separate or any(each.disks > 1 for each in launches)):
+        has_left_disk = self.disks.are_separate or any(each.disks > 1 for each in launches)
+        if self.resumes and has_left_disk:
             for candidate in self._finder(root).candidates():
                 store.add(self.name_of(candidate.path, root), candidate, self.ledger, keeper)
             given = self.given and candidate_at(self.path_of(GIVEN, root), is_declared=True)
@@ -220,11 +221,14 @@ class Offers:
             if old.launch.number < new.launch.number == self.stores[old.store].joined:
                 return new
         order = order_of(second.counters, first.counters)
-        if first.grade != second.grade or order in (Order.AHEAD, Order.BEHIND):
-            is_later = (second.grade, order == Order.AHEAD) > (first.grade, False)
+        if first.grade != second.grade:
+            is_later = second.grade > first.grade
+        elif order in (Order.AHEAD, Order.BEHIND):
+            is_later = order == Order.AHEAD
+        elif first.launch.number != second.launch.number:
+            is_later = second.launch.number > first.launch.number
         else:
-            is_newer = first.name != second.name and second.time_ns > first.time_ns
-            is_later = (second.launch.number, is_newer) > (first.launch.number, False)
+            is_later = first.name != second.name and second.time_ns > first.time_ns
         return second if is_later else first
 
     def latest(self) -> Offer:
@@ -240,13 +244,15 @@ class Offers:
         latest = functools.reduce(self._later, found) if found else offers[0]
         for each in offers:
             self._refuse_if_in_doubt(each, latest)
-        if latest.store > 1 and latest.place:
+        is_on_other_disk = latest.store > 1
+        if is_on_other_disk and latest.place:
             latest.lines.insert(0, f"the latest checkpoint is {latest.place}")
         return latest
 
     def _refuse_if_in_doubt(self, offer: Offer, latest: Offer) -> None:
         orders = {order_of(doubt, latest.counters) for doubt in offer.doubts}
-        if offer.error and (not latest.name or orders & {Order.AHEAD, Order.UNKNOWN}):
+        may_be_later = not latest.name or orders & {Order.AHEAD, Order.UNKNOWN}
+        if offer.error and may_be_later:
             host = self.directory.groups.hosts[self.disks.keepers[offer.store // 2]]
             where = f"on {host}, " if self.disks.are_separate else ""
             raise LockstepError(where + offer.error.message, offer.error.hint, CHECKPOINT)

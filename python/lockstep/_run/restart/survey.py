@@ -104,7 +104,9 @@ def _is_better(version: Version, known: Version) -> bool:
     """Returns whether it is of a later launch, or an original instead of a copy."""
     if order_of(version.counters, known.counters) == Order.BEHIND:
         return False
-    return (version.launch.number, known.is_copy) > (known.launch.number, version.is_copy)
+    if version.launch.number != known.launch.number:
+        return version.launch.number > known.launch.number
+    return known.is_copy and not version.is_copy
 
 
 def whole(name: str, own: Listed, stores: list[Store]) -> Files:
