@@ -205,7 +205,7 @@ def test_script_keeps_the_state_across_a_stop_and_its_own_random_numbers(scripts
     assert "continues with its state" in said and "call 7" in said and "call 0" not in said
     (scripts.path / "saved").unlink()
     said = scripts.run(*arguments, ranks=2, status=75)
-    assert "begins anew" in said and "call 0" in said
+    assert "is reset" in said and "call 0" in said
 
 
 COUNTS = """
@@ -245,7 +245,7 @@ def test_state_comes_back_with_accumulation_and_in_a_new_run_directory(scripts):
     assert "continues with its state" in said and "call 7" in said and "call 6" not in said
     (scripts.path / "runs/train-2/.compressor-state-1").write_text("damaged")
     said = run(2)
-    assert "begins anew" in said and "continues with" not in said and said.count("call 0") == 4
+    assert "is reset" in said and "continues with" not in said and said.count("call 0") == 4
 
 
 def test_class_gets_the_axes_of_channels_last(scripts):

@@ -139,7 +139,7 @@ std::vector<std::string> compression_notes(const Config& config, const comm::Com
                                            const SlotLayout& layout) {
   std::vector<std::string> notes = idle_rules(config, layout);
   if (compression.options().of_deltas && comm::SlotRules(compression.options()).names().contains("int2"))
-    notes.emplace_back("compression: a rule's deltas take int4 for int2, because they need error feedback");
+    notes.emplace_back("compression: a rule's deltas need error feedback, so they use int4 instead of int2");
   if (compression.exact_from() > 0)
     notes.push_back("compression: steps " + std::to_string(compression.exact_from()) + " to " +
                     std::to_string(compression.exact_steps()) +

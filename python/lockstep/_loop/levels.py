@@ -46,7 +46,7 @@ class LoopLevels(Levels):
         self.given = setting
         if period:
             if "int2" in setting.normalised:
-                say("a rule's deltas take int4 for int2")
+                say("a rule's deltas use int4 instead of int2")
             setting = setting.not_normalised()
         deciders = _deciders(model or group) if setting.levels else group
         choice = Choice(setting.name, deciders, sum_with(group), say)

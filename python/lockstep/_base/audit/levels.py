@@ -203,6 +203,6 @@ class Levels:
             )
             self.say(
                 f"{level}: {self.setting.label} loses small gradients of {listing(shares)}: "
-                f"{harm(next(iter(shares.values())))}. To cure that, use "
+                f"{harm(next(iter(shares.values())))}. To avoid that, use "
                 f"--set 'compress.rules={rules}', or compress.name=auto"
             )

@@ -69,7 +69,9 @@ class Average:
         nodes, setting = context.nodes(), context.options.compression
         if period or scatters:
             if "int2" in setting.normalised:
-                context.note_once("a rule's deltas and FSDP2's reduce-scatter take int4 for int2")
+                context.note_once(
+                    "a rule's deltas and FSDP2's reduce-scatter use int4 instead of int2"
+                )
             setting = setting.not_normalised() if period else setting.without_rms()
         self.ranks = ranks = Ranks(process_group, [nodes[each] for each in members])
         settings = context.settings_for(process_group)
@@ -162,7 +164,9 @@ class Average:
         """Collective. Creates or replaces the exchange. The gradients are in the order in which
         they complete. If it is `per_call`, each bucket is sent on its own."""
         if any(each.state or each.compressor.states() for each in self._own_codecs()):
-            self.context.note_once("the compressor begins anew whenever its tensors change or jump")
+            self.context.note_once(
+                "the compressor's state is reset when its tensors change or are overwritten"
+            )
         self._free(keeps_rms=True)
         squares, self.squares = self.squares, {}
         options = self.context.options
@@ -221,8 +225,8 @@ class Average:
         states = list(filter(None, (stored.take(each.key()) for each in codecs)))
         if not all(self.group.allgather_object(len(states) == len(codecs))):
             return self._say(
-                "the compressor begins anew, without its state, because the weights or the ranks "
-                "are not those of the last stop"
+                "the compressor's state is reset, because the weights or the ranks are not those "
+                "of the last stop"
             )
         for codec, state in zip(codecs, states):
             codec.load_state_dict(state)

@@ -105,8 +105,8 @@ def _obstacle(context: Context, layer: Any, groups: list[private.FsdpGroup]) -> 
         return "with an optimizer in the backward pass"
     if not (first.replicas or plan.suits_any_layout):
         return (
-            "without replicas, whose reduce-scatter takes only bf16, fp16, int8 or int4, without "
-            "stochastic rounding; fsdp.within_nodes=true creates replicas"
+            "without replicas, whose reduce-scatter takes only auto, bf16, fp16, int8 or int4, "
+            "without stochastic rounding; fsdp.within_nodes=true creates replicas"
         )
     return ""
 

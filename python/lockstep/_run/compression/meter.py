@@ -76,7 +76,7 @@ class Meter:
         text += "FSDP's reduce-scatter" if self.scatters else "an uncompressed all-reduce"
         if len(ranks.stages) > 1 and ranks_per_node(ranks.hosts):  # a rank stands for its node
             share = ranks.sent_off_node / ranks.scatter_bytes(self.exact_bytes)[1]
-            text += f", and {100 * share:.3g} % of the fewest that it sends out of a node"
+            text += f", and {100 * share:.3g} % of its minimum traffic between nodes"
         if is_filling:
             text += f", because its first {plan.fill_steps} steps send 16 bits"
         elif share >= NO_SAVING and not plan.finer:

@@ -88,7 +88,7 @@ class Agent:
             _print(f"a rank on {socket.gethostname()} was killed by {signal.Signals(-code).name}")
             code = 128 - code
         if not self.was_signalled and self._have_hosts_changed(code):
-            _print("the hosts have changed; meeting them again")
+            _print("the hosts have changed; repeating the rendezvous")
             self._restart(self.restarts)
         # A stop for lack of memory has the code of any stop, but a restart frees that memory.
         needs_memory = self._facts().get("needs_memory") == self.restarts
@@ -109,9 +109,9 @@ class Agent:
         facts, is_elastic = self._facts(), ELASTIC in os.environ
         if code == STOPPED:  # only the host that gets SIGTERM leaves, whereas SIGUSR1 stops the job
             return is_elastic and facts.get("reason") == "SIGTERM"
-        has_failed_to_meet = code == COMMUNICATION and "run" not in facts
+        lacks_rendezvous = code == COMMUNICATION and "run" not in facts
         may_restart = is_elastic or self.max_restarts > 0
-        if not (has_failed_to_meet and may_restart):
+        if not (lacks_rendezvous and may_restart):
             return False
         # If another host's store has been replaced since, this host has met one that was ending.
         return bool(self.token) and not self.serves and self._read_token() != self.token
@@ -189,7 +189,7 @@ class Agent:
             self._exit(COMMUNICATION)
         except Exception as error:
             summary = str(error).partition("\n")[0] or type(error).__name__
-            _print_failure(f"the hosts cannot meet: {summary}")
+            _print_failure(f"the rendezvous of the hosts has failed: {summary}")
             return COMMUNICATION
         return 0
 
