@@ -148,9 +148,7 @@ def test_two_nodes_give_the_weights_of_a_cpu_run_and_no_message_of_the_script(sc
     torch.testing.assert_close(results, [results[0]] * 4, rtol=0, atol=0)
     torch.testing.assert_close(results, expected, rtol=0, atol=2e-3 if name == "int4" else 1e-4)
     # Each of a node's two ranks sends its whole message of an own compressor out of the node.
-    share = float(
-        re.search(r"and ([\d.]+) % of its minimum traffic between nodes", scripts.log)[1]
-    )
+    share = float(re.search(r"and ([\d.]+) % of its minimum traffic between nodes", scripts.log)[1])
     assert 13 < share < 17 if name == "int4" else share == pytest.approx(100, abs=2)
 
 
