@@ -67,7 +67,7 @@ def with_includes(*sources: str) -> set[str]:
 
 def added_lines(commit: str) -> Lines:
     """Returns the lines with code that were added since a commit. A moved file keeps its old
-    lines."""
+    lines. Includes of our own headers are no code, because moving a header changes all of them."""
     added: Lines = {}
     name, number = "", 0
     # The headers in include/ are left out, because they are C, which needs typedef and (void).
@@ -84,7 +84,7 @@ def added_lines(commit: str) -> Lines:
         elif found := re.match(r"@@ -\S+ \+(\d+)", line):
             number = int(found[1])
         elif line.startswith("+"):
-            if not re.match(r"\+\s*($|//|#\s*(?!define|include))", line):
+            if not re.match(r"\+\s*($|//|#\s*(?!define|include <))", line):
                 added.setdefault(name, set()).add(number)
             number += 1
     return added
