@@ -1,5 +1,5 @@
 # Lockstep: MPI-native distributed data-parallel training. One library per top-level directory; links point down only
-# (core <- comm, data, models <- trainer <- launch <- slurm <- tools <- cli <- api). tests/project/layering.sh checks the includes.
+# (core <- comm, data, models <- trainer <- launch <- slurm <- analysis <- cli <- api). tests/project/layering.sh checks the includes.
 cmake_minimum_required(VERSION 3.25)
 project(lockstep VERSION 0.8.0 LANGUAGES C CXX)
 
@@ -39,7 +39,7 @@ add_subdirectory(models)
 add_subdirectory(trainer)
 add_subdirectory(launch)
 add_subdirectory(slurm)
-add_subdirectory(tools)
+add_subdirectory(analysis)
 add_subdirectory(cli)
 if(NOT LOCKSTEP_WHEEL_MPI)
   add_subdirectory(api)

@@ -37,7 +37,7 @@ lockstep_library(
           trained_model.cpp
           version.cpp
           watch.cpp
-  LINKS lockstep::tools
+  LINKS lockstep::analysis
   PRIVATE_LINKS cxxopts::cxxopts nlohmann_json::nlohmann_json)
 # A --set value may contain commas, so only repeated options make a list.
 target_compile_definitions(lockstep_cli_general PRIVATE "CXXOPTS_VECTOR_DELIMITER=char(31)" LOCKSTEP_VERSION="${PROJECT_VERSION}")

@@ -8,6 +8,9 @@
 #include <nlohmann/json.hpp>
 #include <optional>
 
+#include "analysis/bench/bench_averaging.h"
+#include "analysis/bench/bench_step.h"
+#include "analysis/forecast/calibration.h"
 #include "cli/bench_compress.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
@@ -20,9 +23,6 @@
 #include "core/vector/vector.h"
 #include "data/hdf5/output_file.h"
 #include "models/zoo/model.h"
-#include "tools/bench/bench_averaging.h"
-#include "tools/bench/bench_step.h"
-#include "tools/forecast/calibration.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/graph_replica.h"

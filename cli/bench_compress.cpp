@@ -1,5 +1,5 @@
 // lockstep bench compress: codecs alone, and the exchange of a model's gradients by each compressor.
-#include "tools/bench/bench_compress.h"
+#include "analysis/bench/bench_compress.h"
 
 #include <cstdio>
 #include <cxxopts.hpp>

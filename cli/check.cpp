@@ -5,15 +5,15 @@
 #include <cxxopts.hpp>
 #include <span>
 
+#include "analysis/check/report.h"
+#include "analysis/check/trial.h"
+#include "analysis/check/verdict.h"
 #include "cli/check_script.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "cli/ranks/container_option.h"
 #include "cli/scale/scale_script.h"
-#include "tools/check/report.h"
-#include "tools/check/trial.h"
-#include "tools/check/verdict.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/saved_schema.h"
 

@@ -4,6 +4,7 @@
 #include <fstream>
 #include <nlohmann/json.hpp>
 
+#include "analysis/check/report.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "core/system/input_file.h"
@@ -12,7 +13,6 @@
 #include "launch/script/loop_settings.h"
 #include "launch/script/restart_advice.h"
 #include "launch/script/script_command.h"
-#include "tools/check/report.h"
 
 namespace lockstep::cli {
 

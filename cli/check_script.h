@@ -13,7 +13,7 @@ void add_script_check_options(cxxopts::Options& options);
 /// Throws Fault::config if `words` have an option that applies only to a script.
 void reject_script_check_options(const cxxopts::ParseResult& words);
 
-/// Returns the path of the library of tools/check/redirect. Throws Fault::config if it is missing.
+/// Returns the path of the library of analysis/check/redirect. Throws Fault::config if it is missing.
 [[nodiscard]] std::string redirect_library();
 
 /// Returns whether the text of `file` suggests a training loop and no function model(). A script that this

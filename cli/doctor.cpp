@@ -8,6 +8,10 @@
 #include <mutex>
 #include <thread>
 
+#include "analysis/doctor/interfaces.h"
+#include "analysis/doctor/process.h"
+#include "analysis/doctor/report.h"
+#include "analysis/doctor/time_limit.h"
 #include "cli/bench_compress.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
@@ -17,10 +21,6 @@
 #include "comm/worlds.h"
 #include "core/system/output.h"
 #include "slurm/bad_nodes.h"
-#include "tools/doctor/interfaces.h"
-#include "tools/doctor/process.h"
-#include "tools/doctor/report.h"
-#include "tools/doctor/time_limit.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/files/stop_file.h"
 

@@ -5,13 +5,13 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "analysis/report/escape.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/ranks/ranks_option.h"
 #include "cli/trained_model.h"
 #include "core/config/yaml_text.h"
 #include "data/hdf5/output_file.h"
-#include "tools/report/escape.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/inference/detection_file.h"

@@ -1,5 +1,5 @@
 // lockstep forecast STUDY|RUN|CONFIG [--compute-ms 45] [--ranks 2,8,64,512] [--link 100Gbit,2us] ...
-#include "tools/forecast/forecast.h"
+#include "analysis/forecast/forecast.h"
 #include "core/json_text.h"
 #include "core/system/input_file.h"
 #include "core/text.h"
@@ -9,6 +9,8 @@
 #include <cstdio>
 #include <iterator>
 
+#include "analysis/forecast/report.h"
+#include "analysis/scaling/plan.h"
 #include "cli/bench_compress.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
@@ -21,8 +23,6 @@
 #include "core/config/yaml_text.h"
 #include "core/excerpt.h"
 #include "core/system/path_text.h"
-#include "tools/forecast/report.h"
-#include "tools/scaling/plan.h"
 
 namespace lockstep::cli {
 

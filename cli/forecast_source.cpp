@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <filesystem>
 
+#include "analysis/forecast/script_load.h"
 #include "cli/config_file.h"
-#include "tools/forecast/script_load.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/files/run_file_names.h"
 

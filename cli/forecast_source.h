@@ -6,8 +6,8 @@
 #include <string>
 #include <vector>
 
-#include "tools/forecast/forecast.h"
-#include "tools/forecast/measurements.h"
+#include "analysis/forecast/forecast.h"
+#include "analysis/forecast/measurements.h"
 
 namespace lockstep::cli {
 

@@ -4,18 +4,18 @@
 #include <filesystem>
 #include <iterator>
 
+#include "analysis/report/chart.h"
+#include "analysis/report/page.h"
+#include "analysis/report/runs_page.h"
+#include "analysis/report/runs_text.h"
+#include "analysis/report/stored_run.h"
+#include "analysis/scaling/study_report.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
 #include "core/system/input_file.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/output_file.h"
-#include "tools/report/chart.h"
-#include "tools/report/page.h"
-#include "tools/report/runs_page.h"
-#include "tools/report/runs_text.h"
-#include "tools/report/stored_run.h"
-#include "tools/scaling/study_report.h"
 
 namespace lockstep::cli {
 

@@ -6,6 +6,7 @@
 #include <fstream>
 #include <thread>
 
+#include "analysis/forecast/load.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
@@ -13,7 +14,6 @@
 #include "comm/worlds.h"
 #include "core/config/config_text.h"
 #include "core/system/signals.h"
-#include "tools/forecast/load.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/host_files.h"
 #include "trainer/builtin/saved_schema.h"

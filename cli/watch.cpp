@@ -6,16 +6,16 @@
 #include <cstdio>
 #include <filesystem>
 
+#include "analysis/report/stored_run.h"
+#include "analysis/report/watch/job_runs.h"
+#include "analysis/report/watch/screen.h"
+#include "analysis/report/watch/sweep_view.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "core/excerpt.h"
 #include "core/system/host_clock.h"
 #include "core/system/input_file.h"
 #include "slurm/sweep.h"
-#include "tools/report/stored_run.h"
-#include "tools/report/watch/job_runs.h"
-#include "tools/report/watch/screen.h"
-#include "tools/report/watch/sweep_view.h"
 #include "trainer/files/run_file_names.h"
 
 namespace lockstep::cli {

@@ -7,6 +7,7 @@
 #include <filesystem>
 #include <optional>
 
+#include "analysis/scaling/launch/folder.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
@@ -19,7 +20,6 @@
 #include "cli/version.h"
 #include "comm/compress/patterns/pattern.h"
 #include "slurm/submission/submission.h"
-#include "tools/scaling/launch/folder.h"
 #include "trainer/metric/target.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/setup/compression.h"

@@ -5,6 +5,7 @@
 #include <set>
 #include <sstream>
 
+#include "analysis/scaling/choice.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "comm/link_text.h"
@@ -13,7 +14,6 @@
 #include "core/excerpt.h"
 #include "launch/launcher.h"
 #include "slurm/sweep.h"
-#include "tools/scaling/choice.h"
 #include "trainer/setup/synchronisation.h"
 
 namespace lockstep::cli {

@@ -6,10 +6,10 @@
 #include <string>
 #include <vector>
 
+#include "analysis/scaling/launch/forecast.h"
+#include "analysis/scaling/launch/rounds.h"
+#include "analysis/scaling/plan.h"
 #include "core/config/options.h"
-#include "tools/scaling/launch/forecast.h"
-#include "tools/scaling/launch/rounds.h"
-#include "tools/scaling/plan.h"
 
 namespace lockstep::cli {
 

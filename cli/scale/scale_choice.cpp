@@ -2,11 +2,11 @@
 
 #include <algorithm>
 
+#include "analysis/scaling/choice.h"
+#include "analysis/scaling/run_times.h"
+#include "analysis/scaling/script_study.h"
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
-#include "tools/scaling/choice.h"
-#include "tools/scaling/run_times.h"
-#include "tools/scaling/script_study.h"
 #include "trainer/metric/criterion.h"
 #include "trainer/setup/parts.h"
 

@@ -1,8 +1,8 @@
 // The settings that `lockstep scale --choose` compares.
 #pragma once
 
+#include "analysis/scaling/plan.h"
 #include "cli/scale/scale_nodes.h"
-#include "tools/scaling/plan.h"
 
 namespace lockstep::cli {
 

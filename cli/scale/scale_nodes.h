@@ -5,8 +5,8 @@
 #include <cxxopts.hpp>
 #include <optional>
 
+#include "analysis/scaling/launch/jobs.h"
 #include "cli/command.h"
-#include "tools/scaling/launch/jobs.h"
 
 namespace lockstep::cli {
 

@@ -10,6 +10,8 @@
 #include <regex>
 #include <sstream>
 
+#include "analysis/scaling/launch/script_launch.h"
+#include "analysis/scaling/script_study.h"
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
 #include "cli/scale/scale_choice.h"
@@ -19,8 +21,6 @@
 #include "launch/script/loop_rule.h"
 #include "launch/script/loop_settings.h"
 #include "launch/script/script_command.h"
-#include "tools/scaling/launch/script_launch.h"
-#include "tools/scaling/script_study.h"
 #include "trainer/files/line_reader.h"
 #include "trainer/metric/target.h"
 

@@ -2,20 +2,20 @@
 # layering.sh ROOT: checks the sources against the table of directories in docs/architecture.md.
 # - Every source directory is in the table and has at most about 40 files.
 # - A file includes only from its own row or from earlier ones, and comm, data and models never from each other.
-# - A file is in the namespace of its directory, such as lockstep::comm or, for tools/bench/, lockstep::bench. No header has a using-directive.
+# - A file is in the namespace of its directory, such as lockstep::comm or, for analysis/bench/, lockstep::bench. No header has a using-directive.
 # - The generic trainer reaches no graph or HDF5 header, not even indirectly.
 # - Only the files that the wheel compiles for each MPI ABI reach mpi.h: api/, and mpi*.cpp and peer_loss.cpp in comm/.
 # - Only the backend registries have preprocessor switches for GPUs.
 set -euo pipefail
 cd "$1"
 
-find core comm data models trainer launch slurm tools cli api include tests -name '*.h' -o -name '*.cpp' -o -name '*.cu' -o -name '*.cuh' | LC_ALL=C sort |
+find core comm data models trainer launch slurm analysis cli api include tests -name '*.h' -o -name '*.cpp' -o -name '*.cu' -o -name '*.cuh' | LC_ALL=C sort |
   awk -v most_files=42 '
   function fail(text) { print text; failed = 1 }
   function directory(path) { sub(/[^\/]*$/, "", path); return path }
   function top(path) { sub(/\/.*/, "", path); return path }
   function namespace_of(path) {
-    sub(/^tools\//, "", path)
+    sub(/^analysis\//, "", path)
     return top(path) ~ /^(core|include)$/ ? "lockstep" : "lockstep::" top(path)
   }
   # The chain of includes from a file to a graph or HDF5 header, or "".

@@ -4,7 +4,7 @@ set -euo pipefail
 check=$(realpath "$1")
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
-cp -r "$(dirname "$check")"/../../{core,comm,data,models,trainer,launch,slurm,tools,cli,api,include,tests,docs} "$tree"
+cp -r "$(dirname "$check")"/../../{core,comm,data,models,trainer,launch,slurm,analysis,cli,api,include,tests,docs} "$tree"
 cd "$tree"
 "$check" .
 
@@ -22,15 +22,15 @@ rejects() {
 rejects 'may not include' '#include "models/graph/graph.h"' data/wrong.h
 rejects 'may not include' '#include "data/source.h"' models/wrong.h
 rejects 'may not include' '#include "data/loader/loader.h"' data/hdf5/wrong.h
-rejects 'may not include' '#include "tools/report/chart.h"' trainer/builtin/wrong.h
+rejects 'may not include' '#include "analysis/report/chart.h"' trainer/builtin/wrong.h
 rejects 'may not include' '#include "slurm/job.h"' launch/ranks/wrong.h
-rejects 'may not include' '#include "tools/report/chart.h"' slurm/submission/wrong.h
+rejects 'may not include' '#include "analysis/report/chart.h"' slurm/submission/wrong.h
 rejects 'depends on a graph' '#include "models/graph/executor.h"' trainer/step/wrong.h
 rejects 'builtin/data_sets.h ->' '#include "trainer/builtin/data_sets.h"' tests/trainer/custom/module_test_wrong.h
-rejects 'belongs in namespace lockstep::forecast' 'namespace lockstep::trainer {' tools/forecast/wrong.h
+rejects 'belongs in namespace lockstep::forecast' 'namespace lockstep::trainer {' analysis/forecast/wrong.h
 rejects 'belongs in namespace lockstep::comm' 'namespace lockstep {' comm/wrong.cpp
 rejects 'reaches mpi.h' '#include "comm/transport/mpi_job.h"' comm/transport/wrong.cpp
-rejects 'using-directive' 'using namespace report;' tools/scaling/wrong.h
+rejects 'using-directive' 'using namespace report;' analysis/scaling/wrong.h
 rejects 'is missing from' '' trainer/unlisted/wrong.h
 rejects 'split it' '' slurm/wrong{1..40}.h
 rejects 'preprocessor switch' '#ifdef LOCKSTEP_WITH_CUDA' core/wrong.h

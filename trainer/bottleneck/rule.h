@@ -1,5 +1,5 @@
 // The rule that selects the bottleneck of a run (verdict.cpp) or of a scaling study
-// (tools/scaling/bottleneck.cpp). Each measures what the possible causes cost. The bottleneck is the cause
+// (analysis/scaling/bottleneck.cpp). Each measures what the possible causes cost. The bottleneck is the cause
 // with the largest gain among those that reach their threshold (docs/guides/performance.md).
 #pragma once
 

@@ -35,7 +35,7 @@ TENSOR_TOLERANCE = 1e-2
 MARGIN = (
     20  # a difference counts only if it is this many times what rounding causes in the reference
 )
-FINDING = "comparison.json"  # kFindingFile in tools/check/comparison.h
+FINDING = "comparison.json"  # kFindingFile in analysis/check/comparison.h
 PLAIN = Variant()
 LOSS = "the loss of step"
 FIRST_LOSS = LOSS, 0

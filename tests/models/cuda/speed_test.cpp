@@ -5,11 +5,11 @@
 #include <memory>
 
 #include "../model_support.h"
+#include "analysis/bench/bench_step.h"
 #include "core/cuda/cuda.h"
 #include "gpu.h"
 #include "models/ops/cuda/fp8.h"
 #include "models/ops/cuda/stopwatch.h"
-#include "tools/bench/bench_step.h"
 
 namespace lockstep::models::testing::speed_test {
 namespace {

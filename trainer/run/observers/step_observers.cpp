@@ -121,7 +121,7 @@ class EnergyObserver final : public StepObserver {
   double first_j_ = -1, read_at_s_ = 0;
 };
 
-/// Sends what the remote ranks have recorded for `lockstep scale` to rank 0 (tools/scaling/machine.cpp).
+/// Sends what the remote ranks have recorded for `lockstep scale` to rank 0 (analysis/scaling/machine.cpp).
 class StudyFiles final : public StepObserver {
  public:
   explicit StudyFiles(RunContext& run) : run_(run) {}

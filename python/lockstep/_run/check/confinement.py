@@ -1,8 +1,8 @@
 """Keeps the user's script or model file from changing the user's files.
 
-The preloaded library of tools/check/redirect redirects all file functions of the C library. For
+The preloaded library of analysis/check/redirect redirects all file functions of the C library. For
 code that makes its own system calls, Landlock (Linux 5.19) denies writing anywhere else. Without
-Landlock, tools/check/report.cpp prints a note.
+Landlock, analysis/check/report.cpp prints a note.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 they happened.
 
 Each entry is a letter and a text, and ends with a zero byte. The probe writes the steps, and
-tools/check/redirect writes the paths.
+analysis/check/redirect writes the paths.
 """
 
 from __future__ import annotations

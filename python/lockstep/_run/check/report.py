@@ -1,4 +1,4 @@
-"""Sends the results of a script's check to tools/check/report.cpp, and describes failed launches.
+"""Sends the results of a script's check to analysis/check/report.cpp, and describes failed launches.
 
 That C++ code is the only writer of results: it formats the lines, and decides the verdict and the
 exit code, for scripts as for model files. It runs as a child process.
@@ -20,7 +20,7 @@ from .comparison import Difference
 from .journal import REFUSED
 from .trial import Launch
 
-WRONG = 1  # kWrongExitCode in tools/check/report.h
+WRONG = 1  # kWrongExitCode in analysis/check/report.h
 TRACEBACK_LINES = 6
 DENIED = re.compile(r"Permission denied|Read-only file system|Invalid cross-device link")
 # This matches the first line of the report that an MPI launcher appends to the script's output.

@@ -176,7 +176,7 @@ class Trials:
             for name in (
                 "upper",
                 "hidden",
-            ):  # hide() in tools/check/redirect/overlay.cpp does the same
+            ):  # hide() in analysis/check/redirect/overlay.cpp does the same
                 self.layer(name, path.parent).mkdir(parents=True, exist_ok=True)
             self.layer("hidden", path).touch()
         return previous

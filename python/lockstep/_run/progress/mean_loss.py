@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from ..._base.group import Group
 from .loss import Scalar
 
-NAME = "train_loss"  # kTrainingLoss in tools/scaling/run_times.h
+NAME = "train_loss"  # kTrainingLoss in analysis/scaling/run_times.h
 # The mean covers the last tenth of the steps so far, so that it becomes less noisy as the loss
 # flattens. It is reported once it covers FEWEST_STEPS.
 WINDOW_SHARE = 0.1

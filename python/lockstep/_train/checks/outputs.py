@@ -17,7 +17,7 @@ from ..._base.kept.code import write_json
 from ..._base.nested import tensors_in
 from ..model import is_dense
 
-FILE = "outputs.json"  # kOutputsFile in tools/check/verdict.cpp
+FILE = "outputs.json"  # kOutputsFile in analysis/check/verdict.cpp
 
 
 def _magnitude(tensor: torch.Tensor) -> float:

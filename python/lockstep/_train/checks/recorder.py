@@ -43,7 +43,7 @@ from ..replica import Replica
 from ..runner import Batch, Runner
 
 # `lockstep check` sets this variable to the arguments of Recorder as JSON; see
-# tools/check/comparison.cpp.
+# analysis/check/comparison.cpp.
 VARIABLE = "LOCKSTEP_CHECK_RECORD"
 SCATTER = 2**31 - 1  # a prime, so its multiples modulo the size of a dataset are distinct
 

@@ -1,0 +1,4 @@
+lockstep_test(
+  analysis_check
+  SOURCES trial_test.cpp
+  LINKS lockstep::analysis)

@@ -1,4 +1,0 @@
-lockstep_test(
-  tools_check
-  SOURCES trial_test.cpp
-  LINKS lockstep::tools)

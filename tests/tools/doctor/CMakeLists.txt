@@ -1,5 +1,0 @@
-lockstep_test(
-  tools_doctor
-  UNSANITIZED files_test.cpp network_test.cpp ranks_test.cpp results_test.cpp run_test.cpp site_test.cpp
-  LINKS lockstep::tools lockstep_test_support)
-add_dependencies(test_tools_doctor lockstep)

@@ -1,4 +1,0 @@
-lockstep_test(
-  tools_forecast
-  UNSANITIZED fit_test.cpp forecast_page_test.cpp forecast_test.cpp rules_test.cpp
-  LINKS lockstep::tools lockstep_hdf5 lockstep_test_support)
