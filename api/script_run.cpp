@@ -50,16 +50,16 @@ extern "C" int lockstep_private_end_run(const char* directory, const char* field
     const auto given = nlohmann::json::parse(fields);
     const trainer::RunOutcome recorded = trainer::read_outcome(directory);
     if (recorded.status != "running" || recorded.launch != given.value("launch", "")) return;
-    trainer::write_outcome_files(directory,
-                                 {.status = given.value("status", ""),
-                                  .exit_code = given.value("exit_code", 0),
-                                  .reason = given.value("reason", ""),
-                                  .error = given.value("error", ""),
-                                  .hint = given.value("hint", ""),
-                                  .launch = recorded.launch,
-                                  .failed_host = given.value("failed_host", ""),
-                                  .script_exit = given.value("script_exit", false)},
-                                 {.step = given.value("step", std::int64_t{0})});
+    trainer::write_outcome(directory,
+                           {.status = given.value("status", ""),
+                            .exit_code = given.value("exit_code", 0),
+                            .reason = given.value("reason", ""),
+                            .error = given.value("error", ""),
+                            .hint = given.value("hint", ""),
+                            .launch = recorded.launch,
+                            .failed_host = given.value("failed_host", ""),
+                            .script_exit = given.value("script_exit", false)},
+                           {.step = given.value("step", std::int64_t{0})});
   });
 }
 

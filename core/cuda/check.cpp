@@ -30,7 +30,7 @@ constexpr std::array kContextLosses = {cudaErrorIllegalAddress,      cudaErrorLa
                                        cudaErrorLaunchTimeout,       cudaErrorHardwareStackError,
                                        cudaErrorIllegalInstruction,  cudaErrorMisalignedAddress,
                                        cudaErrorInvalidAddressSpace, cudaErrorInvalidPc};
-/// trainer/run/outcome_file.cpp looks for this, so that a Slurm job relaunches once.
+/// launch/relaunch/job_files.cpp looks for this, so that a Slurm job relaunches once.
 constexpr const char* kContextLost = " (the CUDA context is lost)";
 
 std::string cure_of(cudaError_t status) {

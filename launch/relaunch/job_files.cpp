@@ -14,27 +14,26 @@
 #include "core/text.h"
 #include "trainer/files/line_reader.h"
 #include "trainer/files/run_file_names.h"
+#include "trainer/report/run_files.h"
+#include "trainer/usage/usage_record.h"
 
 namespace lockstep::launch {
 namespace {
 
 namespace fs = std::filesystem;
 
+/// Appended by core/cuda/check.cpp and by the Python package, whose errors cross the C API as text.
+constexpr auto kContextLostMark = "(the CUDA context is lost)";
+
+/// The error text of python/lockstep/_train/data/workers.py for a killed worker. The cause is usually the
+/// out-of-memory killer.
+constexpr auto kKilledWorkerMark = "a data worker was killed by SIGKILL";
+
 /// Returns the content of the file without trailing line breaks.
 std::string file_text(const fs::path& file) {
   std::string text = trainer::read_small_file(file);
   text.erase(text.find_last_not_of('\n') + 1);
   return text;
-}
-
-std::vector<std::pair<std::string, std::string>> key_value_pairs(const fs::path& file) {
-  std::vector<std::pair<std::string, std::string>> pairs;
-  std::istringstream lines(file_text(file));
-  for (std::string line; std::getline(lines, line);) {
-    const std::size_t equals = line.find('=');
-    if (equals != std::string::npos) pairs.emplace_back(line.substr(0, equals), line.substr(equals + 1));
-  }
-  return pairs;
 }
 
 /// Returns a string that changes whenever the file is replaced or written. It is empty if the file cannot be
@@ -91,14 +90,17 @@ RunState script_state(const fs::path& run, const std::string& checkpoints) {
   return state;
 }
 
-/// Converts the fields of .outcome into a result. `code` is the exit code if the ranks have recorded none.
-LaunchResult result_from(std::map<std::string, std::string> fields, std::int64_t code) {
-  return {.code = static_cast<int>(natural_number(fields["exit_code"]).value_or(code)),
-          .status = fields["status"],
-          .failed_host = fields["failed_host"],
-          .context_lost = fields["context_lost"] == "true",
-          .script_exit = fields["script_exit"] == "true",
-          .needs_memory = fields["needs_memory"] == "true"};
+/// `code` is the exit code if the ranks have recorded none.
+LaunchResult result_from(const trainer::RunOutcome& outcome, int code) {
+  // The supervisor takes a status as the sign that the ranks have connected.
+  const bool is_starting = outcome.status == "running" && outcome.launch == trainer::kStartingLaunch;
+  const auto mentions = [&](const char* mark) { return outcome.error.find(mark) != std::string::npos; };
+  return {.code = outcome.exit_code.value_or(code),
+          .status = is_starting ? "" : outcome.status,
+          .failed_host = outcome.failed_host,
+          .context_lost = mentions(kContextLostMark),
+          .script_exit = outcome.script_exit,
+          .needs_memory = outcome.reason == trainer::kMemoryStopReason || mentions(kKilledWorkerMark)};
 }
 
 }  // namespace
@@ -155,9 +157,11 @@ std::vector<std::string> JobFiles::prepare_check() const {
 }
 
 void JobFiles::read_verdict(LaunchResult& result) const {
-  for (const auto& [key, value] : key_value_pairs(run_ / trainer::kDoctorVerdictFile)) {
-    if (key == "fit") result.fit = value == "true";
-    if (key == "exclude") result.unfit_hosts.push_back(value);
+  constexpr std::string_view kExclude = "exclude=";
+  std::istringstream lines(file_text(run_ / trainer::kDoctorVerdictFile));
+  for (std::string line; std::getline(lines, line);) {
+    if (line.starts_with("fit=")) result.fit = line == "fit=true";
+    if (line.starts_with(kExclude)) result.unfit_hosts.push_back(line.substr(kExclude.size()));
   }
 }
 
@@ -166,23 +170,21 @@ LaunchFiles::LaunchFiles(const fs::path& run, const std::string& job, const std:
       prefix_(".exit-" + job + "-"),
       exit_file_(fs::absolute(run / (prefix_ + launch)).lexically_normal()),
       stop_file_(exit_file_ + ".stop"),
-      old_outcome_(file_version(run / trainer::kOutcomeLinesFile)) {
+      old_outcome_(file_version(run / trainer::kOutcomeFile)) {
   std::ofstream(stop_file_).flush();  // NFS would cache that it does not exist
 }
 
 LaunchFiles::~LaunchFiles() { remove_files(directory_entries(run_, prefix_)); }
 
-std::map<std::string, std::string> LaunchFiles::outcome() const {
-  if (file_version(run_ / trainer::kOutcomeLinesFile) == old_outcome_) return {};
-  const auto pairs = key_value_pairs(run_ / trainer::kOutcomeLinesFile);
-  return {pairs.begin(), pairs.end()};
+LaunchResult LaunchFiles::outcome(int code) const {
+  if (file_version(run_ / trainer::kOutcomeFile) == old_outcome_) return {.code = code};
+  return result_from(trainer::read_outcome(run_), code);
 }
 
 LaunchSigns LaunchFiles::signs() const {
   const bool may_save = !directory_entries(run_, trainer::kRescueTokenPrefix).empty();
-  return {.status = outcome()["status"],
-          .rank_has_ended = !file_version(exit_file_).empty(),
-          .may_save = may_save};
+  return {
+      .status = outcome(0).status, .rank_has_ended = !file_version(exit_file_).empty(), .may_save = may_save};
 }
 
 void LaunchFiles::repeat_stop_request(const std::string& signal) const {
@@ -198,12 +200,9 @@ LaunchResult LaunchFiles::result(int launcher_code) const {
   // A wrapper's code above 128 may also be from such a kill, so it only replaces 0.
   const auto of_wrapper = natural_number(file_text(exit_file_));
   if (of_wrapper && (code == 0 || *of_wrapper < 128)) code = *of_wrapper;
-  return result_from(outcome(), code);
+  return outcome(static_cast<int>(code));
 }
 
-LaunchResult recorded_result(const fs::path& run) {
-  const auto pairs = key_value_pairs(run / trainer::kOutcomeLinesFile);
-  return result_from({pairs.begin(), pairs.end()}, 0);
-}
+LaunchResult recorded_result(const fs::path& run) { return result_from(trainer::read_outcome(run), 0); }
 
 }  // namespace lockstep::launch

@@ -4,7 +4,6 @@
 #pragma once
 
 #include <filesystem>
-#include <map>
 #include <optional>
 #include <string>
 
@@ -56,8 +55,8 @@ class LaunchFiles {
   [[nodiscard]] LaunchResult result(int launcher_code) const;
 
  private:
-  /// Returns the fields of .outcome, or none until this launch has written the file.
-  [[nodiscard]] std::map<std::string, std::string> outcome() const;
+  /// Returns what this launch has written to outcome.json. `code` is the exit code if it has recorded none.
+  [[nodiscard]] LaunchResult outcome(int code) const;
 
   std::filesystem::path run_;
   std::string prefix_;  ///< the start of the names of the wrappers' files
@@ -65,7 +64,7 @@ class LaunchFiles {
   std::string old_outcome_;  ///< the version of the file before the launch
 };
 
-/// Returns the result that the last launch has written to .outcome. The exit code is 0 if none was recorded.
+/// Returns the result that the last launch has written to outcome.json, with exit code 0 if it has none.
 [[nodiscard]] LaunchResult recorded_result(const std::filesystem::path& run);
 
 /// Parses a non-negative integer. Returns nothing if `text` has any other content.

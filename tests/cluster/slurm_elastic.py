@@ -30,7 +30,7 @@ PACED = f"{REPRODUCIBLE} --set debug.step_ms=300"
 # fourth argument is the run directory.
 BROKEN_GPU = r"""#!/bin/sh
 [ "$(uname -n)" = n1 ] || exec ./lockstep "$@"
-printf 'status=failed\nexit_code=77\nfailed_host=n1\n' >"$4/.outcome"
+echo '{"status": "failed", "exit_code": 77, "failed_host": "n1"}' >"$4/outcome.json"
 exit 77
 """
 

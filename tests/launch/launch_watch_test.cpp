@@ -81,7 +81,7 @@ TEST_F(JobFilesTest, the_progress_of_a_script_is_only_what_its_ranks_record) {
 TEST_F(JobFilesTest, what_an_earlier_job_or_launch_has_left_does_not_count) {
   write(".repeated", "old");
   write(".starts", "2 step-5\n");
-  write(".outcome", "status=failed\nexit_code=3\n");
+  write("outcome.json", R"({"status": "failed", "exit_code": 3})");
   const JobFiles files(run_, "out");
   const LaunchFiles launch(run_, "7", "0-0");
   EXPECT_EQ(files.state().repeated, "");
@@ -98,11 +98,31 @@ TEST_F(JobFilesTest, the_ranks_know_the_exit_code_best_and_then_their_wrappers) 
   EXPECT_EQ(launch.result(4).code, 4) << "the launcher may have killed that rank";
   write(launch.exit_file(), "3\n");
   EXPECT_EQ(launch.result(143).code, 3);
-  write(".outcome", "status=failed\nexit_code=5\nfailed_host=n2\ncontext_lost=true\nscript_exit=true\n");
+  write("outcome.json", R"json({"status": "failed", "exit_code": 5, "failed_host": "n2", "script_exit": true,
+                                "error": "a kernel failed (the CUDA context is lost)"})json");
   const LaunchResult result = launch.result(143);
   EXPECT_EQ(result.code, 5);
   EXPECT_EQ(result.failed_host, "n2");
   EXPECT_TRUE(result.context_lost && result.script_exit);
+  EXPECT_FALSE(result.needs_memory);
+}
+
+TEST_F(JobFilesTest, a_launch_has_no_status_until_its_ranks_have_connected) {
+  const LaunchFiles launch(run_, "7", "0-0");
+  write("outcome.json", R"({"status": "running", "exit_code": null, "launch": "starting"})");
+  EXPECT_EQ(launch.signs().status, "");
+  write("outcome.json", R"({"status": "running", "exit_code": null, "launch": "first"})");
+  EXPECT_EQ(launch.signs().status, "running");
+  EXPECT_EQ(launch.result(143).code, 143);
+  write("outcome.json", R"({"status": "failed", "exit_code": 4, "launch": "starting"})");
+  EXPECT_EQ(launch.signs().status, "failed");
+}
+
+TEST_F(JobFilesTest, a_stop_at_the_memory_limit_and_a_killed_worker_need_memory) {
+  write("outcome.json", R"({"status": "stopped", "exit_code": 75, "reason": "the memory limit"})");
+  EXPECT_TRUE(recorded_result(run_).needs_memory);
+  write("outcome.json", R"({"status": "failed", "error": "a data worker was killed by SIGKILL"})");
+  EXPECT_TRUE(recorded_result(run_).needs_memory);
 }
 
 }  // namespace

@@ -99,7 +99,10 @@ esac)sh");
  private:
   /// Decodes the rank's command in the arguments. `wrapped WORD` runs another command as that rank.
   static constexpr auto kLaunch = R"sh(
-record() { printf 'status=%s\nexit_code=%s\nfailed_host=%s\n' "$@" >new; mv new runs/q-7/.outcome; }
+record() {
+  printf '{"status": "%s", "exit_code": %s, "failed_host": "%s", "script_exit": %s}' "$1" "${2:-null}" "$3" "${4:-false}" >new
+  mv new runs/q-7/outcome.json
+}
 save() { mkdir -p runs/q-7/checkpoints/step-$LOCKSTEP_RELAUNCH; }
 wrapped() { exec "${task[@]}" "${@/#/A}"; }
 words=() task=()

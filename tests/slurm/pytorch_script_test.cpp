@@ -43,7 +43,7 @@ TEST_F(PytorchScript, is_not_requeued_after_a_start_that_repeated_the_previous_o
 }
 
 TEST_F(PytorchScript, its_own_exit_is_found_by_a_field) {
-  EXPECT_EQ(after_failure("record failed 4 $'\\nscript_exit=true'"), 4);
+  EXPECT_EQ(after_failure("record failed 4 '' true"), 4);
   EXPECT_EQ(after_failure("record failed 4"), 0);
 }
 

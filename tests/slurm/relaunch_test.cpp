@@ -32,7 +32,7 @@ TEST_F(Relaunch, the_sentinel_requeues_only_its_own_job) {
   // Job 7 is the last task of array 7. It may also have been submitted by a task of array 5.
   for (const auto& [array, expected] : {std::pair{"7", "7_2\n"}, std::pair{"5", "7\n"}}) {
     std::filesystem::remove(place("sentinel"));
-    std::filesystem::remove(place("work/runs/q-7/.outcome"));
+    std::filesystem::remove(place("work/runs/q-7/outcome.json"));
     EXPECT_EQ(run(job, std::string("CODE=0 SLURM_ARRAY_TASK_ID=2 SLURM_ARRAY_JOB_ID=") + array, launch), 0);
     EXPECT_EQ(read_all(place("sentinel")), expected);
   }

@@ -209,7 +209,7 @@ TEST_F(BatchScript, a_warning_reaches_the_launcher_only_after_the_ranks_have_con
   // The ranks connect in the supervisor's fifth second after the stop request.
   std::ofstream(place("seconds")) << "";
   tool("sleep", R"sh(/bin/sleep 0.02; [ -s runs/q-7/.exit-*.stop ] && echo >>../seconds || exit 0
-(($(wc -l <../seconds) != 5)) || echo status=running >runs/q-7/.outcome)sh");
+(($(wc -l <../seconds) != 5)) || echo '{"status": "running"}' >runs/q-7/outcome.json)sh");
   const std::string ranks =
       "trap 'echo signalled after $(wc -l <../seconds) s; exit 75' USR1; kill -USR2 $PPID; "
       "while :; do /bin/sleep 0.01; done";

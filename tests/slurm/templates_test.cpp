@@ -24,8 +24,9 @@ class Templates : public BatchScript {
     std::string script = read_all(source_path("slurm/" + name));
     EXPECT_LT(std::ranges::count(script, '\n'), 100);
     script.insert(script.find("# Load modules"), setup + "\n");
-    return run_text(script, 2, "SLURM_CPUS_PER_TASK=8 " + variables,
-                    "[ $CODE != 0 ] || { echo status=done >new; mv new " + run + "/.outcome; }");
+    return run_text(
+        script, 2, "SLURM_CPUS_PER_TASK=8 " + variables,
+        R"([ $CODE != 0 ] || { echo '{"status": "done"}' >new; mv new )" + run + "/outcome.json; }");
   }
 };
 

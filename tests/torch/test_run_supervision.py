@@ -71,10 +71,7 @@ def test_exit_status_of_one_rank_ends_the_job(scripts):
     scripts.write(DDP_SCRIPT, "if rank == 1: sys.exit(9)", "step()")
     assert "the script exited with status 9" in scripts.run(ranks=2, status=9)
     assert ended(scripts) == ("failed", 9)
-    assert (
-        scripts.read("outcome.json")["script_exit"]
-        and "script_exit=true" in (scripts.path / "run/.outcome").read_text()
-    )
+    assert scripts.read("outcome.json")["script_exit"]
 
 
 def test_lost_rank_is_a_communication_error(scripts):

@@ -26,7 +26,6 @@ inline constexpr const char* kRemoteFile = ".remote";   ///< the checkpoints are
 
 // The ranks and their supervisor communicate through these files (launch/relaunch/job_files.h).
 inline constexpr const char* kStartsFile = ".starts";
-inline constexpr const char* kOutcomeLinesFile = ".outcome";  ///< outcome.json as KEY=VALUE lines
 inline constexpr const char* kDoctorVerdictFile = ".doctor";
 inline constexpr const char* kSavesFile = ".saves.json";
 inline constexpr const char* kRepeatedFile = ".repeated";

@@ -65,6 +65,9 @@ struct RunSummary {
   std::optional<Target> target;
 };
 
+/// The launch ID until the ranks have connected and agreed on one. python/lockstep/_launch.py knows it too.
+inline constexpr const char* kStartingLaunch = "starting";
+
 /// outcome.json (trainer/run/outcome_file.h).
 struct RunOutcome {
   std::string status;

@@ -15,36 +15,10 @@
 #include "trainer/files/run_file_names.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/report/run_files.h"
-#include "trainer/usage/usage_record.h"
 
 namespace lockstep::trainer {
 
 namespace {
-
-/// Appended by core/cuda/check.cpp and by the Python package, whose errors cross the C API as text.
-constexpr auto kContextLostMark = "(the CUDA context is lost)";
-
-/// The error text of python/lockstep/_train/data/workers.py for a killed worker. The cause is usually the
-/// out-of-memory killer.
-constexpr auto kKilledWorkerMark = "a data worker was killed by SIGKILL";
-
-/// The launch ID until the ranks have connected and agreed on one. python/lockstep/_launch.py knows it too.
-constexpr auto kStartingLaunch = "starting";
-
-/// Returns the fields that a Slurm job acts on, as KEY=VALUE lines. The batch scripts of earlier releases
-/// cannot parse JSON.
-std::string key_value_lines(const RunOutcome& outcome) {
-  // The status is omitted during startup, because the job takes it as the sign that the ranks have connected.
-  if (outcome.status == "running" && outcome.launch == kStartingLaunch) return "launch=starting\n";
-  std::string lines = "status=" + outcome.status + "\n";
-  if (outcome.exit_code) lines += "exit_code=" + std::to_string(*outcome.exit_code) + "\n";
-  if (!outcome.failed_host.empty()) lines += "failed_host=" + outcome.failed_host + "\n";
-  if (outcome.error.find(kContextLostMark) != std::string::npos) lines += "context_lost=true\n";
-  if (outcome.script_exit) lines += "script_exit=true\n";
-  if (outcome.reason == kMemoryStopReason || outcome.error.find(kKilledWorkerMark) != std::string::npos)
-    lines += "needs_memory=true\n";
-  return lines;
-}
 
 /// Shortens the messages, such as a traceback, until the JSON has at most `room` bytes or they are empty.
 std::string outcome_json(RunOutcome outcome, std::size_t room) {
@@ -59,8 +33,9 @@ std::string outcome_json(RunOutcome outcome, std::size_t room) {
   return text;
 }
 
-/// The old content must not stay, because it is false. `text_for` gets the number of bytes that fit.
-void store_outcome(const std::string& path, const std::function<std::string(std::size_t)>& text_for) {
+/// The old content must not stay, because it is false.
+void store_outcome(const std::string& path, const RunOutcome& outcome) {
+  const auto text_for = [&](std::size_t room) { return outcome_json(outcome, room); };
   const std::string text = text_for(std::string::npos);
   std::error_code failure = replace_file(path, text);
   if (!failure || overwrite_in_place(path, text_for)) return;
@@ -72,7 +47,7 @@ void store_outcome(const std::string& path, const std::function<std::string(std:
 void write_start_error(const std::string& directory, const Error& error) {
   RunOutcome outcome = failed_outcome(error);
   outcome.launch = kStartingLaunch;
-  write_outcome_files(directory, std::move(outcome), {});
+  write_outcome(directory, std::move(outcome), {});
 }
 
 std::string host_of_current_failure() {
@@ -87,7 +62,7 @@ std::string host_of_current_failure() {
 
 }  // namespace
 
-void write_outcome_files(const std::string& directory, RunOutcome outcome, RunStatus at) {
+void write_outcome(const std::string& directory, RunOutcome outcome, RunStatus at) {
   if (at.step == 0) {  // this process ran no step, so the checkpoint of an earlier one counts
     const auto step = newest_step(checkpoints_of(directory));
     at = step ? RunStatus{*step, checkpoint_name(*step)} : RunStatus{};
@@ -98,11 +73,7 @@ void write_outcome_files(const std::string& directory, RunOutcome outcome, RunSt
   outcome.save_s = at.save_s;
   outcome.job = job ? job->id : "";
   if (outcome.host.empty()) outcome.host = this_host();
-  store_outcome(directory + "/" + kOutcomeFile,
-                [&](std::size_t room) { return outcome_json(outcome, room); });
-  // This file is written last, because the job may end the launch as soon as it sees the file.
-  store_outcome(directory + "/" + kOutcomeLinesFile,
-                [&](std::size_t /*room*/) { return key_value_lines(outcome); });
+  store_outcome(directory + "/" + kOutcomeFile, outcome);
 }
 
 void mark_starting(const std::string& directory) {
@@ -130,13 +101,7 @@ void write_start_failure(const std::string& directory, const Error& error, MayLo
 }
 
 void open_outcome(const std::string& directory, const std::string& launch) {
-  write_outcome_files(directory, {.status = "running", .launch = launch}, {});
-}
-
-void write_outcome(const std::string& directory, const Outcome& outcome, const RunStatus& at) {
-  write_outcome_files(
-      directory, {.status = outcome.end.status, .exit_code = outcome.exit_code, .reason = outcome.reason},
-      at);
+  write_outcome(directory, {.status = "running", .launch = launch}, {});
 }
 
 bool write_failure(const std::string& directory, const RunStatus& at, const std::string& launch,
@@ -148,14 +113,14 @@ bool write_failure(const std::string& directory, const RunStatus& at, const std:
     if (!has_launch || recorded.launch != launch) return true;
     if (recorded.status == "failed") {
       if (at.checkpoint == checkpoint_name(at.step) && at.checkpoint != recorded.checkpoint)
-        write_outcome_files(directory, recorded, {at.step, at.checkpoint, recorded.save_s});
+        write_outcome(directory, recorded, {at.step, at.checkpoint, recorded.save_s});
       return false;
     }
     const Error error = comm::current_error();
     RunOutcome outcome = failed_outcome(error);
     outcome.launch = launch;
     outcome.failed_host = error.fault() == Fault::unfit ? host_of_current_failure() : lost_host;
-    write_outcome_files(directory, std::move(outcome), at);
+    write_outcome(directory, std::move(outcome), at);
   } catch (const std::exception& error) {
     log::warn("cannot record the outcome of the run: {}", error.what());
   }

@@ -149,7 +149,7 @@ std::int64_t TrainingJob::finished_after(const RunContext& run) const {
   const bool reached =
       !target.empty() && summary.target && summary.target->reached && summary.target->until == target;
   if (done < 0 || (done < plan.steps && !reached)) return -1;
-  write_outcome(directory(), {.end = {.status = "done"}}, {});
+  write_outcome(directory(), {.status = "done", .exit_code = 0}, {});
   if (options_.quiet) return done;
   if (const std::string unseen = unseen_text(config, directory(), plan);
       !reached && !own_batches && !unseen.empty())
@@ -186,7 +186,8 @@ Outcome TrainingJob::stop_before_start(const std::string& reason, int rank) cons
   if (rank != 0) return outcome;
   if (!directory().empty()) {
     const RunOutcome before = read_outcome(directory());
-    write_outcome(directory(), outcome, {before.step, before.checkpoint, before.save_s});
+    write_outcome(directory(), {.status = "stopped", .exit_code = kStoppedExitCode, .reason = reason},
+                  {before.step, before.checkpoint, before.save_s});
   }
   if (!options_.quiet) std::printf("stopped before the first step: %s\n", reason.c_str());
   return outcome;
@@ -221,7 +222,10 @@ Outcome TrainingJob::run(const Config& given, comm::World& world, std::unique_pt
   }
   for (const std::string& note : config.notes()) log.note(note);
   const Outcome outcome = train(context, log, options_.training);
-  if (world.rank() == 0) write_outcome(directory(), outcome, status_);
+  if (world.rank() == 0)
+    write_outcome(directory(),
+                  {.status = outcome.end.status, .exit_code = outcome.exit_code, .reason = outcome.reason},
+                  status_);
   if (!usage_) return outcome;
   const std::string limit = config.section("run").text("time_limit");
   const JobEnd end{outcome.exit_code == 0, limit.empty() ? 0 : duration_s(limit, "run.time_limit")};

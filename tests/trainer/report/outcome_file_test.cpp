@@ -28,15 +28,10 @@ class OutcomeFile : public testing::Test {
     std::ifstream file(directory() + "/outcome.json");
     return parse_json(std::string(std::istreambuf_iterator<char>(file), {}));
   }
-  [[nodiscard]] std::string lines() const {
-    std::ifstream file(directory() + "/.outcome");
-    return {std::istreambuf_iterator<char>(file), {}};
-  }
-  /// As on a full disk, the temporary files of replace_file() cannot be created.
+  /// As on a full disk, the temporary file of replace_file() cannot be created.
   void forbid_new_files() const {
-    for (const char* file : {"/outcome.json.", "/.outcome."})
-      std::filesystem::create_directories(directory() + file + this_host() + "-" +
-                                          std::to_string(::getpid()) + "/x");
+    std::filesystem::create_directories(directory() + "/outcome.json." + this_host() + "-" +
+                                        std::to_string(::getpid()) + "/x");
   }
   template <class Thrown>
   void fail_with(const Thrown& thrown, const RunStatus& at = {}) const {
@@ -55,11 +50,8 @@ TEST_F(OutcomeFile, says_running_until_the_run_ends) {
   open_outcome(directory());
   EXPECT_EQ(now().at("status"), "running");
   EXPECT_TRUE(now().at("exit_code").is_null());
-  Outcome stopped;
-  stopped.exit_code = 75;
-  stopped.reason = "SIGTERM";
-  stopped.end.status = "stopped";
-  write_outcome(directory(), stopped, {12, "checkpoints/step-12", 1.5});
+  write_outcome(directory(), {.status = "stopped", .exit_code = 75, .reason = "SIGTERM"},
+                {12, "checkpoints/step-12", 1.5});
   const nlohmann::json expected{{"status", "stopped"},
                                 {"exit_code", 75},
                                 {"reason", "SIGTERM"},
@@ -69,7 +61,7 @@ TEST_F(OutcomeFile, says_running_until_the_run_ends) {
                                 {"job", ""}};
   for (const auto& [key, value] : expected.items()) EXPECT_EQ(now().at(key), value) << key;
   EXPECT_NE(now().at("host"), "");
-  EXPECT_EQ(std::distance(std::filesystem::directory_iterator(directory()), {}), 2) << "and .outcome";
+  EXPECT_EQ(std::distance(std::filesystem::directory_iterator(directory()), {}), 1);
 }
 
 TEST_F(OutcomeFile, tells_the_first_error_with_the_exit_code_that_main_gives) {
@@ -88,14 +80,6 @@ TEST_F(OutcomeFile, tells_the_first_error_with_the_exit_code_that_main_gives) {
   open_outcome(directory());
   fail_with(std::runtime_error("a broken invariant"));
   EXPECT_EQ(now().at("exit_code"), 70);
-}
-
-TEST_F(OutcomeFile, repeats_its_main_fields_for_the_batch_script) {
-  open_outcome(directory());
-  EXPECT_EQ(lines(), "status=running\n");
-  fail_with(Error(Fault::device, "a kernel\nstatus=done (the CUDA context is lost)", "resume"));
-  EXPECT_EQ(lines(), "status=failed\nexit_code=5\ncontext_lost=true\n");
-  EXPECT_EQ(now().at("hint"), "resume");
 }
 
 TEST_F(OutcomeFile, names_the_host_of_a_hardware_fault) {
@@ -123,13 +107,13 @@ TEST_F(OutcomeFile, ignores_an_earlier_launch_and_adds_the_checkpoint_of_a_survi
 }
 
 TEST_F(OutcomeFile, is_overwritten_in_place_on_a_full_disk) {
-  write_outcome(directory(), {.end = {.status = "done"}}, {});
+  write_outcome(directory(), {.status = "done", .exit_code = 0}, {});
   forbid_new_files();
   open_outcome(directory());
   EXPECT_EQ(now().at("status"), "running");
   fail_with(Error(Fault::checkpoint, "no space", "free some"));
   EXPECT_EQ(now().at("reason"), "checkpoint error: no space");
-  EXPECT_TRUE(lines().starts_with("status=failed\nexit_code=6\n ")) << lines();
+  EXPECT_EQ(read_outcome(directory()).exit_code, 6);
 }
 
 TEST_F(OutcomeFile, shortens_a_message_to_the_blocks_that_it_has) {
@@ -153,14 +137,14 @@ TEST_F(OutcomeFile, does_not_describe_the_previous_launch_while_the_ranks_connec
   mark_starting(directory());
   write_start_failure(directory(), Error(Fault::config, "rejected"));
   EXPECT_TRUE(std::filesystem::is_empty(directory()));
-  write_outcome(directory(), {.end = {.status = "done"}}, {});
+  write_outcome(directory(), {.status = "done", .exit_code = 0}, {});
   mark_starting(directory());
   EXPECT_EQ(now().at("status"), "running");
-  EXPECT_EQ(lines().find("status="), std::string::npos) << "the batch script would stop probing the nodes";
+  EXPECT_EQ(now().at("launch"), kStartingLaunch);
   write_start_failure(directory(), Error(Fault::communication, "first"));
   write_start_failure(directory(), Error(Fault::config, "second"), MayLock::yes);
   EXPECT_EQ(now().at("error"), "first");
-  EXPECT_EQ(lines(), "status=failed\nexit_code=4\n");
+  EXPECT_EQ(now().at("exit_code"), 4);
 }
 
 TEST_F(OutcomeFile, a_failed_start_replaces_a_killed_launch_but_not_a_live_one) {
