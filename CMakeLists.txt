@@ -1,5 +1,5 @@
 # Lockstep: MPI-native distributed data-parallel training. One library per top-level directory; links point down only
-# (core <- comm, data, models <- trainer <- launch <- slurm <- analysis <- cli <- api). tests/project/layering.sh checks the includes.
+# (docs/architecture.md has the layers). tests/project/layering.sh checks the includes.
 cmake_minimum_required(VERSION 3.25)
 project(lockstep VERSION 0.8.0 LANGUAGES C CXX)
 
@@ -36,6 +36,7 @@ add_subdirectory(core)
 add_subdirectory(comm)
 add_subdirectory(data)
 add_subdirectory(models)
+add_subdirectory(job)
 add_subdirectory(trainer)
 add_subdirectory(launch)
 add_subdirectory(slurm)

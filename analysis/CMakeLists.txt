@@ -19,6 +19,7 @@ lockstep_library(
           doctor/gpus.cpp
           doctor/input.cpp
           doctor/interfaces.cpp
+          doctor/job_checks.cpp
           doctor/links.cpp
           doctor/process.cpp
           doctor/registry.cpp
@@ -92,7 +93,7 @@ lockstep_library(
           scaling/tables.cpp
           scaling/traces.cpp
           scaling/traffic.cpp
-  LINKS lockstep::slurm
+  LINKS lockstep::slurm lockstep::trainer
   PRIVATE_LINKS lockstep_hdf5)
 
 # Preloaded into the user's code under `lockstep check`. It must not load a C++ library before Python loads its own.

@@ -4,7 +4,7 @@
 
 #include "comm/transport.h"
 #include "core/system/launcher.h"
-#include "trainer/external/python.h"
+#include "job/frontend/python.h"
 
 extern "C" int lockstep_private_main(int argc, char** argv,
                                      const lockstep::trainer::PythonFrontend* frontend) {

@@ -7,8 +7,8 @@
 
 #include "api/call.h"
 #include "core/system/launcher.h"
-#include "trainer/bottleneck/monitor.h"
-#include "trainer/report/json_fields.h"
+#include "job/bottleneck/monitor.h"
+#include "job/report/json_fields.h"
 
 namespace lockstep::api {
 namespace {

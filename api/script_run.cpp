@@ -12,9 +12,9 @@
 #include "comm/transport/rank_loss.h"
 #include "comm/worlds.h"
 #include "core/system/nccl_network.h"
-#include "trainer/files/run_lock.h"
-#include "trainer/report/sinks.h"
-#include "trainer/run/outcome_file.h"
+#include "job/files/run_lock.h"
+#include "job/report/outcome_file.h"
+#include "job/report/tensorboard.h"
 
 /// For rank 0. Creates or continues the run directory, and locks it until the process ends. `path` stays
 /// valid as long.
@@ -69,17 +69,9 @@ extern "C" int lockstep_private_tensorboard(const char* directory, std::int64_t 
                                             const char* lines) {
   using namespace lockstep;
   return api::guarded([&] {
-    static const std::unique_ptr<trainer::RunLog> kSink = [&] {
-      auto sink = trainer::sinks().create("tensorboard", {}, {.directory = directory});
-      sink->start({.first_step = earlier_steps});
-      return sink;
-    }();
-    for (const auto& line : nlohmann::json::parse(lines)) {
-      trainer::NamedValues values;
-      for (const auto& [name, value] : line.items())
-        if (value.is_number()) values.emplace_back(name, value.get<double>());
-      kSink->statistic(earlier_steps + line.value("step", std::int64_t{0}), "train", values);
-    }
+    static trainer::EventFile file(directory, earlier_steps);
+    for (const auto& line : nlohmann::json::parse(lines))
+      file.add(earlier_steps + line.value("step", std::int64_t{0}), "train/", line);
   });
 }
 

@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "api/call.h"
-#include "trainer/files/file_broadcast.h"
+#include "job/files/file_broadcast.h"
 
 namespace lockstep::api {
 namespace {

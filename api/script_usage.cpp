@@ -11,8 +11,8 @@
 
 #include "api/call.h"
 #include "core/device/memory_report.h"
-#include "trainer/files/disk_space.h"
-#include "trainer/usage/usage_monitor.h"
+#include "job/files/disk_space.h"
+#include "job/usage/usage_monitor.h"
 
 namespace lockstep::api {
 namespace {

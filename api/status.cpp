@@ -3,7 +3,7 @@
 
 #include "api/call.h"
 #include "comm/collectives.h"
-#include "trainer/external/abi.h"
+#include "job/frontend/abi.h"
 
 namespace lockstep::api {
 

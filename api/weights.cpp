@@ -1,6 +1,6 @@
 // Reading checkpoints and weight files.
 #include "api/call.h"
-#include "trainer/external/abi.h"
+#include "job/frontend/abi.h"
 #include "trainer/weights/weight_file.h"
 
 int lockstep_read_weights(const char* path, int (*visit)(void* self, const lockstep_tensor* tensor),

@@ -17,6 +17,7 @@ lockstep_library(
           forecast_source.cpp
           generate.cpp
           installation.cpp
+          loop_rule.cpp
           predict.cpp
           ranks/container_option.cpp
           ranks/ranks_option.cpp

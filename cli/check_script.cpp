@@ -7,6 +7,7 @@
 #include "analysis/check/report.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
+#include "cli/loop_rule.h"
 #include "core/system/input_file.h"
 #include "core/system/signals.h"
 #include "launch/ranks/launch_command.h"
@@ -60,7 +61,7 @@ void check_script(const cxxopts::ParseResult& words, const std::vector<std::stri
                 "put the script and all its arguments after `--`");
   command.require_file();
   if (words["steps"].as<int>() < 1) throw Error(Fault::config, "--steps must be at least 1", "omit it");
-  static_cast<void>(launch::with_script_settings(launch::default_loop_config(), overrides_of(words)));
+  static_cast<void>(launch::with_script_settings(default_loop_config(), overrides_of(words)));
   static_cast<void>(launch::restart_arguments(words["on-restart"].as<std::string>()));
   // These are the fields of Request in python/lockstep/_run/check/trial.py.
   const nlohmann::json request{{"program", program_path().string()},

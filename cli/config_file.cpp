@@ -10,8 +10,8 @@
 #include "core/system/launcher.h"
 #include "core/system/path_text.h"
 #include "core/system/usable_cores.h"
+#include "job/files/run_file_names.h"
 #include "trainer/external/torch_model.h"
-#include "trainer/files/run_file_names.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::cli {

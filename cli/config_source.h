@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "core/config/options.h"
-#include "slurm/submission/checks.h"
+#include "slurm/submission/request.h"
 
 namespace lockstep::cli {
 

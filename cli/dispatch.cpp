@@ -30,13 +30,13 @@
 #include "core/system/hydra.h"
 #include "core/system/output.h"
 #include "core/text.h"
+#include "job/report/outcome_file.h"
+#include "job/report/run_files.h"
+#include "job/usage/usage_summary.h"
 #include "launch/container.h"
 #include "launch/ranks/job_rank.h"
 #include "launch/ranks/wrapper.h"
 #include "slurm/supervisor/job_supervisor.h"
-#include "trainer/report/run_files.h"
-#include "trainer/run/outcome_file.h"
-#include "trainer/usage/usage_summary.h"
 
 namespace lockstep::cli {
 

@@ -20,9 +20,9 @@
 #include "cli/ranks/ranks_option.h"
 #include "comm/worlds.h"
 #include "core/system/output.h"
+#include "job/files/stop_file.h"
 #include "slurm/bad_nodes.h"
 #include "trainer/builtin/config_schema.h"
-#include "trainer/files/stop_file.h"
 
 namespace lockstep::cli {
 

@@ -5,8 +5,8 @@
 
 #include "analysis/forecast/script_load.h"
 #include "cli/config_file.h"
+#include "job/files/run_file_names.h"
 #include "trainer/builtin/config_schema.h"
-#include "trainer/files/run_file_names.h"
 
 namespace lockstep::cli {
 

@@ -13,9 +13,9 @@
 #include "core/system/path_text.h"
 #include "core/system/signals.h"
 #include "core/system/subprocess.h"
+#include "job/frontend/python.h"
 #include "launch/container.h"
 #include "launch/ranks/launch_command.h"
-#include "trainer/external/python.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::cli {

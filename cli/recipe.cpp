@@ -7,7 +7,7 @@
 #include "cli/installation.h"
 #include "core/error.h"
 #include "core/excerpt.h"
-#include "trainer/files/run_file_names.h"
+#include "job/files/run_file_names.h"
 
 namespace lockstep::cli {
 

@@ -18,6 +18,7 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
+#include "cli/loop_rule.h"
 #include "cli/ranks/container_option.h"
 #include "cli/ranks/ranks_option.h"
 #include "comm/worlds.h"
@@ -127,7 +128,7 @@ StoreRole store_role(const cxxopts::ParseResult& words, const launch::RunArgumen
 }
 
 void reject_what_needs_mpi(const cxxopts::ParseResult& words) {
-  const Config config = launch::with_script_settings(launch::default_loop_config(), overrides_of(words));
+  const Config config = launch::with_script_settings(default_loop_config(), overrides_of(words));
   for (const auto& [is_used, name] : {std::pair{words["stage-python"].as<bool>(), "--stage-python"},
                                       {!trainer::link_simulation(config).link.empty(), "debug.link"},
                                       {config.part_name("transport") == "mpi", "transport.name=mpi"},
@@ -199,7 +200,7 @@ void check_gpus() {
 
 /// The fields of Options in python/lockstep/_run/options.py.
 nlohmann::json script_run_options(const cxxopts::ParseResult& words, const launch::ScriptCommand& command) {
-  const Config config = launch::with_script_settings(launch::default_loop_config(), overrides_of(words));
+  const Config config = launch::with_script_settings(default_loop_config(), overrides_of(words));
   const std::int64_t steps = words.count("steps") > 0 ? words["steps"].as<std::int64_t>() : 0;
   if (words.count("steps") > 0 && steps < 1)
     throw Error(Fault::config, "--steps must be at least 1", "omit it to run the whole script");
@@ -220,7 +221,7 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const launc
   const comm::LinkSimulation simulation = trainer::link_simulation(config);
   return {{"name", command.name()},
           {"run_directory", path_word(words, "run-dir")},
-          {"settings", launch::without_presets(overrides_of(words))},
+          {"settings", launch::without_presets(default_loop_config(), overrides_of(words))},
           {"typed", overrides_of(words)},
           {"shards_within_nodes", config.section("fsdp").boolean("within_nodes")},
           {"gradient_lines", config.section("collectives").texts("gradients")},

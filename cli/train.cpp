@@ -14,15 +14,16 @@
 #include "comm/worlds.h"
 #include "core/config/config_text.h"
 #include "core/system/signals.h"
+#include "job/files/stop_file.h"
+#include "job/report/run_files.h"
+#include "job/settings/network.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/host_files.h"
 #include "trainer/builtin/saved_schema.h"
-#include "trainer/files/stop_file.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/run/resume.h"
 #include "trainer/run/time_limit.h"
 #include "trainer/run/training_job.h"
-#include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::cli {

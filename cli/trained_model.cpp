@@ -7,9 +7,9 @@
 #include "cli/config_file.h"
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "job/files/run_file_names.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/files/run_file_names.h"
 
 namespace lockstep::cli {
 

@@ -15,8 +15,8 @@
 #include "core/excerpt.h"
 #include "core/system/host_clock.h"
 #include "core/system/input_file.h"
+#include "job/files/run_file_names.h"
 #include "slurm/sweep.h"
-#include "trainer/files/run_file_names.h"
 
 namespace lockstep::cli {
 

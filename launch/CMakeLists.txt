@@ -20,10 +20,10 @@ lockstep_library(
           relaunch/job_files.cpp
           relaunch/job_machine.cpp
           relaunch/launch_watch.cpp
-          script/loop_rule.cpp script/loop_settings.cpp
+          script/loop_settings.cpp
           script/restart_advice.cpp
           script/run_arguments.cpp
           script/script_command.cpp
           shell_text.cpp
-  LINKS lockstep::trainer
+  LINKS lockstep::job
   PRIVATE_LINKS ${CMAKE_DL_LIBS})

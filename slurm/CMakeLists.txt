@@ -12,7 +12,6 @@ lockstep_library(
           sbatch_options.cpp
           script.cpp
           site.cpp
-          submission/checks.cpp
           submission/frozen_code.cpp
           submission/image.cpp
           submission/script_sweep.cpp
@@ -23,5 +22,4 @@ lockstep_library(
           supervisor/job_supervisor.cpp
           supervisor/node_prober.cpp
           sweep.cpp
-  LINKS lockstep::launch
-  PRIVATE_LINKS lockstep_hdf5)
+  LINKS lockstep::launch)

@@ -3,12 +3,12 @@
 #include <script_parts.h>
 
 #include "core/text.h"
+#include "job/files/run_file_names.h"
 #include "launch/shell_text.h"
 #include "slurm/allocation.h"
 #include "slurm/container_lines.h"
 #include "slurm/job.h"
 #include "slurm/sbatch_options.h"
-#include "trainer/files/run_file_names.h"
 
 namespace lockstep::slurm {
 namespace {

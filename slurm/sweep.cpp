@@ -10,7 +10,7 @@
 #include "core/hash.h"
 #include "core/system/input_file.h"
 #include "core/text.h"
-#include "trainer/files/run_file_names.h"
+#include "job/files/run_file_names.h"
 
 namespace lockstep::slurm {
 namespace {

@@ -19,32 +19,20 @@ lockstep_library(
           builtin/workload.cpp
           checkpoint/checkpoint.cpp
           checkpoint/checkpoint_folder.cpp
-          checkpoint/manifest.cpp
           checkpoint/partial_files.cpp
           checkpoint/reshard.cpp
           checkpoint/state_broadcast.cpp
           checkpoint/state_file.cpp
           checkpoint/tensor_piece.cpp
           device/backends.cpp
-          external/abi.cpp
           external/external_module.cpp
           external/external_source.cpp
           external/external_spec.cpp
           external/external_workload.cpp
-          external/python.cpp
           external/torch_data.cpp
           external/torch_metrics.cpp
           external/torch_model.cpp
           external/torch_optimizer.cpp
-          files/disks.cpp
-          files/file_broadcast.cpp
-          files/line_file.cpp
-          files/line_reader.cpp
-          files/png.cpp
-          files/rescue_token.cpp
-          files/run_lock.cpp
-          files/scratch_files.cpp
-          files/stop_file.cpp
           inference/coco_detections.cpp
           inference/detection_file.cpp
           inference/evaluation_run.cpp
@@ -52,6 +40,7 @@ lockstep_library(
           metric/criterion.cpp
           metric/evaluate.cpp
           metric/perplexity.cpp
+          metric/png.cpp
           metric/target.cpp
           optim/adamw.cpp
           optim/flat_optimizer.cpp
@@ -75,19 +64,14 @@ lockstep_library(
           report/evaluation_file.cpp
           report/exchange_cost.cpp
           report/goodput.cpp
-          report/json_fields.cpp
           report/log_lines.cpp
           report/mlperf.cpp
           report/noise_scale.cpp
           report/progress.cpp
           report/progress_line.cpp
-          report/run_directory.cpp
-          report/run_files.cpp
           report/run_log.cpp
-          report/run_status.cpp
           report/sinks.cpp
           report/step_statistics.cpp
-          report/tensorboard.cpp
           report/terminal.cpp
           run/async_steps.cpp
           run/checkpointer.cpp
@@ -95,7 +79,6 @@ lockstep_library(
           run/diagnose.cpp
           run/early_stopping.cpp
           run/no_sync_steps.cpp
-          run/outcome_file.cpp
           run/refit_statistics.cpp
           run/rescue.cpp
           run/resume.cpp
@@ -104,6 +87,7 @@ lockstep_library(
           run/run_facts.cpp
           run/state_kinds.cpp
           run/step_engine.cpp
+          run/observers/diagnosis_observer.cpp
           run/observers/step_observers.cpp
           run/stop_request.cpp
           run/time_limit.cpp
@@ -202,25 +186,8 @@ lockstep_library(
       metric/top_classes.cpp
       sync/adasum.cpp
       weights/torch_file.cpp
-  LINKS lockstep::comm lockstep::data lockstep::models
+  LINKS lockstep::job lockstep::data lockstep::models
   PRIVATE_LINKS nlohmann_json::nlohmann_json ZLIB::ZLIB lockstep_hdf5)
-lockstep_sources(
-  lockstep_trainer diagnosis
-  PROFILE general
-  SOURCES bottleneck/lines.cpp bottleneck/monitor.cpp bottleneck/rank_probe.cpp bottleneck/remedies.cpp
-          bottleneck/totals.cpp bottleneck/verdict.cpp
-          run/observers/diagnosis_observer.cpp)
-lockstep_sources(
-  lockstep_trainer usage
-  PROFILE general
-  SOURCES files/disk_space.cpp
-          usage/memory_growth.cpp
-          usage/memory_text.cpp
-          usage/node_sampler.cpp
-          usage/process_family.cpp
-          usage/usage_monitor.cpp
-          usage/usage_record.cpp
-          usage/usage_summary.cpp)
 lockstep_sources(lockstep_trainer threaded PROFILE openmp SOURCES device/cpu/updater.cpp)
 
 # Step kernels and optimizers on CUDA.

@@ -13,8 +13,8 @@
 #include "core/device/memory.h"
 #include "core/device/stopwatch.h"
 #include "core/vector/vector.h"
+#include "job/settings/network.h"
 #include "trainer/setup/compression.h"
-#include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::bench {

@@ -9,7 +9,7 @@
 
 #include "comm/transport.h"
 #include "core/config/options.h"
-#include "trainer/report/json_fields.h"
+#include "job/report/json_fields.h"
 
 namespace lockstep::bench {
 

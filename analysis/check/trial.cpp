@@ -6,7 +6,6 @@
 
 #include "core/hash.h"
 #include "core/system/output.h"
-#include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/run/run_context.h"
 #include "trainer/setup/input_paths.h"

@@ -8,7 +8,7 @@
 
 #include "comm/transport.h"
 #include "core/config/options.h"
-#include "trainer/report/run_files.h"
+#include "job/report/run_files.h"
 
 namespace lockstep::check {
 

@@ -24,8 +24,8 @@
 #include "core/system/input_file.h"
 #include "core/system/launcher.h"
 #include "core/system/subprocess.h"
-#include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/files/run_file_names.h"
+#include "job/files/checkpoint_steps.h"
+#include "job/files/run_file_names.h"
 
 namespace lockstep::check {
 namespace {

@@ -7,8 +7,8 @@
 #include <sstream>
 
 #include "core/system/command_output.h"
-#include "trainer/files/stop_file.h"
-#include "trainer/report/run_files.h"
+#include "job/files/stop_file.h"
+#include "job/report/run_files.h"
 
 namespace lockstep::doctor {
 namespace {

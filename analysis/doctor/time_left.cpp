@@ -6,7 +6,7 @@
 #include <ctime>
 
 #include "core/system/slurm_queue.h"
-#include "trainer/report/run_files.h"
+#include "job/report/run_files.h"
 
 namespace lockstep::doctor {
 namespace {

@@ -10,7 +10,7 @@
 
 #include "analysis/forecast/step_model.h"
 #include "comm/named.h"
-#include "trainer/setup/parts.h"
+#include "job/settings/network.h"
 #include "trainer/setup/placement.h"
 #include "trainer/setup/synchronisation.h"
 

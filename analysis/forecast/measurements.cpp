@@ -7,7 +7,7 @@
 #include "analysis/scaling/analysis.h"
 #include "analysis/scaling/plan.h"
 #include "core/error.h"
-#include "trainer/report/run_files.h"
+#include "job/report/run_files.h"
 
 namespace lockstep::forecast {
 

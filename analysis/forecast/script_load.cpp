@@ -7,6 +7,7 @@
 #include "launch/script/loop_settings.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/setup/compression.h"
+#include "trainer/setup/schema.h"
 
 namespace lockstep::forecast {
 
@@ -34,7 +35,7 @@ Config script_config(const scaling::Study& study, const std::vector<std::string>
   std::erase_if(own, [](const std::string& setting) {
     return setting.starts_with("batch.global=") || setting.starts_with("batch.per_rank=");
   });
-  const Config loop = launch::with_script_settings(launch::default_loop_config(), own);
+  const Config loop = launch::with_script_settings(launch::loop_config(trainer::trainer_schema()), own);
   if (loop.part_name("sync") != "bulk")
     throw Error(Fault::config, "a script cannot be forecast with a synchronisation rule",
                 "measure it with `lockstep scale`, or forecast a model file");

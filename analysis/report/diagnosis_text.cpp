@@ -7,8 +7,6 @@
 #include <cmath>
 #include <set>
 
-#include "trainer/report/progress.h"
-
 namespace lockstep::report {
 
 double total_ms(const trainer::StepPhases& phases) {

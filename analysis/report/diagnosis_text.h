@@ -8,7 +8,7 @@
 #include <utility>
 #include <vector>
 
-#include "trainer/report/run_status.h"
+#include "job/report/run_status.h"
 
 namespace lockstep::report {
 

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <numeric>
 
-#include "trainer/report/json_fields.h"
+#include "job/report/json_fields.h"
 
 namespace lockstep::report {
 

@@ -13,7 +13,6 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "trainer/metric/criterion.h"
-#include "trainer/report/progress.h"
 
 namespace lockstep::report {
 

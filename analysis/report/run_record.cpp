@@ -9,11 +9,11 @@
 
 #include "analysis/report/stored_run.h"
 #include "core/error.h"
+#include "job/files/run_file_names.h"
+#include "job/report/run_files.h"
+#include "job/usage/memory_text.h"
+#include "job/usage/usage_summary.h"
 #include "slurm/sweep.h"
-#include "trainer/files/run_file_names.h"
-#include "trainer/report/run_files.h"
-#include "trainer/usage/memory_text.h"
-#include "trainer/usage/usage_summary.h"
 
 namespace lockstep::report {
 

@@ -9,8 +9,8 @@
 
 #include "analysis/report/evaluation_record.h"
 #include "analysis/report/statistics.h"
-#include "trainer/report/run_status.h"
-#include "trainer/usage/usage_record.h"
+#include "job/report/run_status.h"
+#include "job/usage/usage_record.h"
 
 namespace lockstep::report {
 

@@ -8,9 +8,9 @@
 
 #include "core/excerpt.h"
 #include "core/system/input_file.h"
-#include "trainer/files/line_reader.h"
-#include "trainer/files/run_file_names.h"
-#include "trainer/report/json_fields.h"
+#include "job/files/line_reader.h"
+#include "job/files/run_file_names.h"
+#include "job/report/json_fields.h"
 
 namespace lockstep::report {
 

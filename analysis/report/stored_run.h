@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "trainer/report/run_files.h"
+#include "job/report/run_files.h"
 
 namespace lockstep::report {
 

@@ -7,7 +7,7 @@
 #include <optional>
 
 #include "analysis/scaling/tables.h"
-#include "trainer/bottleneck/rule.h"
+#include "job/bottleneck/rule.h"
 
 namespace lockstep::scaling {
 
@@ -159,7 +159,7 @@ std::array<OverheadCost, 4> overheads_of(const Row& row) {
            {Overhead::computation, "slower computation", common_ms, threshold::kSlowerComputation}}};
 }
 
-/// Returns the overhead that trainer/bottleneck/rule.h selects, if any.
+/// Returns the overhead that job/bottleneck/rule.h selects, if any.
 std::optional<OverheadCost> bottleneck_of(const Row& row) {
   const auto finding = [&](const OverheadCost& cost) {
     const bool is_reached = cost.threshold.is_reached(cost.gain / 1e3, row.traced_ms / 1e3, 1);

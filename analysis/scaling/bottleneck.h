@@ -1,5 +1,5 @@
 // Measures the overheads of a study from the wait times of the ranks and from the comparison with fewer
-// ranks. trainer/bottleneck/rule.h selects the bottleneck among them, as it does for a run.
+// ranks. job/bottleneck/rule.h selects the bottleneck among them, as it does for a run.
 #pragma once
 
 #include <string>

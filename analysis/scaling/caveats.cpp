@@ -12,7 +12,7 @@
 #include "analysis/scaling/plan.h"
 #include "analysis/scaling/script_study.h"
 #include "core/text.h"
-#include "trainer/report/run_files.h"
+#include "job/report/run_files.h"
 
 namespace lockstep::scaling {
 

@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "analysis/scaling/study.h"
-#include "trainer/report/run_files.h"
+#include "job/report/run_files.h"
 
 namespace lockstep::scaling {
 

@@ -5,7 +5,7 @@
 #include <algorithm>
 #include <cstdlib>
 
-#include "trainer/report/run_files.h"
+#include "job/report/run_files.h"
 
 namespace lockstep::scaling {
 

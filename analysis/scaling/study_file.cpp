@@ -15,7 +15,7 @@
 #include "analysis/scaling/recommendation.h"
 #include "core/error.h"
 #include "core/system/output.h"
-#include "trainer/report/json_fields.h"
+#include "job/report/json_fields.h"
 
 namespace lockstep::scaling {
 

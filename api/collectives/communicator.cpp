@@ -10,11 +10,12 @@
 #include <set>
 #include <vector>
 
+#include "cli/loop_rule.h"
 #include "core/device/backends.h"
 #include "core/device/event_state.h"
 #include "core/random.h"
+#include "job/settings/network.h"
 #include "launch/script/loop_settings.h"
-#include "trainer/setup/parts.h"
 
 namespace lockstep::api {
 namespace {
@@ -31,7 +32,7 @@ Config with_setting_list(const Config& base, const char* const* settings) {
 }  // namespace
 
 Config process_config(const char* const* settings) {
-  static const Config& defaults = *new Config(launch::default_loop_config());  // outlives exit handlers
+  static const Config& defaults = *new Config(cli::default_loop_config());  // outlives exit handlers
   return with_setting_list(defaults, settings);
 }
 

@@ -11,8 +11,8 @@
 #include "comm/worlds.h"
 #include "core/device/backends.h"
 #include "core/random.h"
-#include "trainer/external/abi.h"
-#include "trainer/external/python.h"
+#include "job/frontend/abi.h"
+#include "job/frontend/python.h"
 
 struct lockstep_exchange {
   lockstep_comm* owner;

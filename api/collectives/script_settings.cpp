@@ -7,11 +7,11 @@
 
 #include "api/call.h"
 #include "api/collectives/communicator.h"
+#include "cli/loop_rule.h"
 #include "comm/compress/auto_choice.h"
 #include "comm/compress/own.h"
 #include "comm/compress/trial.h"
 #include "comm/traffic_log.h"
-#include "launch/script/loop_rule.h"
 #include "launch/script/loop_settings.h"
 
 namespace lockstep::api {
@@ -67,9 +67,9 @@ extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks
   return guarded([&] {
     std::vector<std::string> overrides;
     for (; *settings != nullptr; ++settings) overrides.emplace_back(*settings);
-    const Config config = launch::with_python_settings(launch::default_loop_config(), overrides);
-    nlohmann::json answer{{"settings", launch::without_presets(overrides)},
-                          {"rule", launch::loop_rule(config, ranks, resumed != 0)},
+    const Config config = launch::with_python_settings(cli::default_loop_config(), overrides);
+    nlohmann::json answer{{"settings", launch::without_presets(cli::default_loop_config(), overrides)},
+                          {"rule", cli::loop_rule(config, ranks, resumed != 0)},
                           {"compression", launch::compression_plan(config)},
                           {"unused", nlohmann::json::object()}};
     for (const UnusedSetting& each : config.unused())

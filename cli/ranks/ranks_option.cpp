@@ -7,9 +7,9 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "core/system/wrapped_rank.h"
+#include "job/frontend/python.h"
 #include "launch/ranks/gpu_binding.h"
 #include "launch/ranks/supervisor.h"
-#include "trainer/external/python.h"
 
 namespace lockstep::cli {
 

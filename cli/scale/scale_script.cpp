@@ -13,15 +13,15 @@
 #include "analysis/scaling/launch/script_launch.h"
 #include "analysis/scaling/script_study.h"
 #include "cli/config_file.h"
+#include "cli/loop_rule.h"
 #include "cli/scale/scale_arguments.h"
 #include "cli/scale/scale_choice.h"
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
 #include "core/random.h"
-#include "launch/script/loop_rule.h"
+#include "job/files/line_reader.h"
 #include "launch/script/loop_settings.h"
 #include "launch/script/script_command.h"
-#include "trainer/files/line_reader.h"
 #include "trainer/metric/target.h"
 
 namespace lockstep::cli {
@@ -55,7 +55,7 @@ struct ScriptSettings {
 ScriptSettings script_settings_of(const cxxopts::ParseResult& words) {
   ScriptSettings settings;
   std::map<std::string, std::string> loop;
-  for (const std::string& setting : launch::without_presets(overrides_of(words))) {
+  for (const std::string& setting : launch::without_presets(default_loop_config(), overrides_of(words))) {
     const std::string key = setting.substr(0, setting.find('='));
     if (key == "batch.per_rank" || key == "batch.global") {
       constexpr std::int64_t kLargestBatch = 100'000'000'000;  // times the ranks, it fits 64 bits
@@ -80,7 +80,7 @@ ScriptSettings script_settings_of(const cxxopts::ParseResult& words) {
 /// Without a batch size, the points get relative ones.
 scaling::Wanted script_points(const ScaleRequest& request, const ScriptSettings& settings,
                               bool passes_batch) {
-  const Config config = launch::with_script_settings(launch::default_loop_config(), settings.loop);
+  const Config config = launch::with_script_settings(default_loop_config(), settings.loop);
   scaling::Wanted wanted = wanted_sizes(request.words, settings.global > 0);
   wanted.command = request.script;
   plan_choice(request, config, wanted);
@@ -179,14 +179,14 @@ scaling::Study plan_script_study(const ScaleRequest& request) {
   if (script.cpu_backend != "lockstep" && script.cpu_backend != "gloo")
     throw unknown_name("CPU backend", script.cpu_backend, {"lockstep", "gloo"});
   scaling::Study study = scaling::plan_study(script_points(request, settings, script.passes_batch));
-  const Config config = launch::with_script_settings(launch::default_loop_config(), settings.loop);
+  const Config config = launch::with_script_settings(default_loop_config(), settings.loop);
   for (scaling::Point& point : study.points) {
     point.batch_is_known = batch_is_known;
     const Config own =
         launch::with_script_settings(config, scaling::without_arguments(script.command, point.settings));
     // A mere report must keep the results of a compressor that has been edited since.
     if (words["minutes"].as<double>() > 0) point.compressor_hash = compressor_hash(own);
-    const nlohmann::json rule = launch::loop_rule(own, point.ranks, false);
+    const nlohmann::json rule = loop_rule(own, point.ranks, false);
     point.sync = {own.part_name("sync"), own.part_name("compress"),
                   rule.is_null() ? 1 : rule.value("period", 1)};
   }

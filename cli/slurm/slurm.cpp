@@ -11,6 +11,7 @@
 #include <cxxopts.hpp>
 #include <filesystem>
 
+#include "analysis/doctor/job_checks.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
@@ -19,6 +20,7 @@
 #include "comm/worlds.h"
 #include "core/excerpt.h"
 #include "core/system/output.h"
+#include "job/files/run_file_names.h"
 #include "launch/shell_text.h"
 #include "slurm/job.h"
 #include "slurm/sbatch_options.h"
@@ -26,7 +28,6 @@
 #include "slurm/submission/frozen_code.h"
 #include "slurm/submission/submission.h"
 #include "slurm/submission/times.h"
-#include "trainer/files/run_file_names.h"
 
 namespace lockstep::cli {
 
@@ -111,7 +112,7 @@ int run_slurm(Context& context) {
     std::fputs(kNoCheckpointsNote, stderr);
   job.code = slurm::submitted_code();
   slurm::add_lead_time(job);
-  const slurm::JobFindings findings = check_job(request);
+  const slurm::JobFindings findings = doctor::check_job(request);
   report_findings(findings, job, words->count("submit") > 0 && words->count("force") == 0);
   const slurm::CodeFreezer freezer = freezer_for(request);
   if (request.freezing.enabled) job.code = freezer.freeze(job, request.freezing.earlier);

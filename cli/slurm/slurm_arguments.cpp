@@ -3,18 +3,12 @@
 #include <algorithm>
 
 #include "cli/config_file.h"
+#include "job/settings/sections.h"
 #include "launch/script/script_command.h"
 #include "launch/shell_text.h"
 #include "trainer/builtin/config_schema.h"
 
 namespace lockstep::cli {
-
-std::span<const Setting> slurm_settings() {
-  static const Schema kSchema = trainer::config_schema();
-  for (const SectionSchema& section : kSchema.sections)
-    if (section.path == "slurm") return section.settings;
-  throw Error(Fault::internal, "there is no section slurm");
-}
 
 std::string slurm_option(const Setting& setting) {
   std::string name(setting.key);
@@ -69,7 +63,7 @@ cxxopts::Options slurm_usage() {
       "for a script: what serves its Gloo process groups, lockstep or gloo (default: as for run)",
       cxxopts::value<std::string>());
   add("h,help", "show this help");
-  for (const Setting& setting : slurm_settings()) {
+  for (const Setting& setting : trainer::kSlurmSection) {
     const std::string option = slurm_option(setting);
     if (setting.type == SettingType::texts) {
       if (is_option(setting))

@@ -11,8 +11,6 @@
 
 namespace lockstep::cli {
 
-/// The settings of the slurm: config section.
-[[nodiscard]] std::span<const Setting> slurm_settings();
 /// The name of a setting on the command line: "ranks_per_node" is --ranks-per-node.
 [[nodiscard]] std::string slurm_option(const Setting& setting);
 [[nodiscard]] cxxopts::Options slurm_usage();

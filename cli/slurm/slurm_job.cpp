@@ -8,6 +8,7 @@
 #include "cli/installation.h"
 #include "cli/slurm/slurm_arguments.h"
 #include "core/config/yaml_text.h"
+#include "job/settings/sections.h"
 #include "launch/shell_text.h"
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
@@ -59,7 +60,7 @@ std::string yaml_list(const std::vector<std::string>& items) {
 
 std::vector<std::string> typed_job_settings(const cxxopts::ParseResult& words) {
   std::vector<std::string> overrides;
-  for (const Setting& setting : slurm_settings()) {
+  for (const Setting& setting : trainer::kSlurmSection) {
     const std::string option = slurm_option(setting);
     if (words.count(option) == 0) continue;
     std::string value;
@@ -89,7 +90,7 @@ std::string typed_options_of(slurm::Job job) {
 
 std::string job_settings_text(const Options& job) {
   std::string text;
-  for (const Setting& setting : slurm_settings()) {
+  for (const Setting& setting : trainer::kSlurmSection) {
     if (!job.given(setting.key) || setting.key == "run_dir") continue;
     text += "slurm." + std::string(setting.key) + ": ";
     if (setting.type == SettingType::texts) {

@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "slurm/submission/checks.h"
+#include "slurm/submission/request.h"
 
 namespace lockstep::cli {
 

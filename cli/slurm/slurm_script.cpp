@@ -6,17 +6,19 @@
 #include <utility>
 
 #include "cli/config_file.h"
+#include "cli/loop_rule.h"
 #include "cli/slurm/slurm_arguments.h"
 #include "cli/slurm/slurm_job.h"
 #include "core/config/config_text.h"
 #include "core/config/yaml_text.h"
+#include "job/files/run_file_names.h"
+#include "job/settings/sections.h"
 #include "launch/script/loop_settings.h"
 #include "launch/script/restart_advice.h"
 #include "launch/script/script_command.h"
 #include "slurm/allocation.h"
 #include "slurm/submission/script_sweep.h"
 #include "slurm/sweep.h"
-#include "trainer/files/run_file_names.h"
 #include "trainer/setup/input_paths.h"
 
 namespace lockstep::cli {
@@ -57,8 +59,8 @@ bool is_script_submission(const std::string& text) {
 }
 
 Config script_job_config(const std::string& submission, const std::vector<std::string>& overrides) {
-  Schema schema = launch::default_loop_config().schema();
-  schema.sections.push_back({"slurm", slurm_settings()});
+  Schema schema = default_loop_config().schema();
+  schema.sections.push_back({"slurm", trainer::kSlurmSection});
   schema.sections.push_back({"script", kScriptSection});
   return Config::parse(submission.empty() ? "{}" : submission, trainer::kSubmissionFile, overrides,
                        std::move(schema));

@@ -15,14 +15,14 @@
 #include "core/system/input_file.h"
 #include "core/system/launcher.h"
 #include "core/system/signals.h"
+#include "job/files/rescue_token.h"
+#include "job/files/run_file_names.h"
+#include "job/files/stop_file.h"
+#include "job/report/run_files.h"
+#include "job/usage/memory_text.h"
+#include "job/usage/process_family.h"
 #include "launch/ranks/messages.h"
 #include "launch/ranks/signal_queue.h"
-#include "trainer/files/rescue_token.h"
-#include "trainer/files/run_file_names.h"
-#include "trainer/files/stop_file.h"
-#include "trainer/report/run_files.h"
-#include "trainer/usage/memory_text.h"
-#include "trainer/usage/process_family.h"
 
 namespace lockstep::launch {
 

@@ -1,6 +1,6 @@
 // The wrapper of a rank in a Slurm job. It communicates with the job's supervisor through files, because the
 // launcher may hang. The *exit file* gets the first non-zero exit code, which a launcher that tolerates
-// failures does not report. The stop file (trainer/files/stop_file.h) has the same name plus ".stop".
+// failures does not report. The stop file (job/files/stop_file.h) has the same name plus ".stop".
 #pragma once
 
 #include <filesystem>

@@ -9,13 +9,13 @@
 #include "core/error.h"
 #include "core/system/exit_codes.h"
 #include "core/system/input_file.h"
+#include "job/report/run_status.h"
+#include "job/usage/memory_text.h"
+#include "job/usage/usage_summary.h"
 #include "launch/ranks/signal_queue.h"
 #include "launch/ranks/supervisor.h"
 #include "launch/relaunch/job_files.h"
 #include "launch/relaunch/job_machine.h"
-#include "trainer/report/progress.h"
-#include "trainer/usage/memory_text.h"
-#include "trainer/usage/usage_summary.h"
 
 namespace lockstep::launch {
 

@@ -18,11 +18,11 @@
 #include "core/system/exit_codes.h"
 #include "core/system/host_clock.h"
 #include "core/system/signals.h"
+#include "job/report/run_status.h"
 #include "launch/ranks/job_status.h"
 #include "launch/ranks/launcher_process.h"
 #include "launch/ranks/messages.h"
 #include "launch/ranks/signal_queue.h"
-#include "trainer/report/progress.h"
 
 namespace lockstep::launch {
 

@@ -12,10 +12,11 @@
 #include "core/error.h"
 #include "core/system/input_file.h"
 #include "core/text.h"
-#include "trainer/files/line_reader.h"
-#include "trainer/files/run_file_names.h"
-#include "trainer/report/run_files.h"
-#include "trainer/usage/usage_record.h"
+#include "job/files/checkpoint_steps.h"
+#include "job/files/line_reader.h"
+#include "job/files/run_file_names.h"
+#include "job/report/run_files.h"
+#include "job/usage/usage_record.h"
 
 namespace lockstep::launch {
 namespace {
@@ -57,18 +58,11 @@ void remove_files(const std::vector<fs::path>& files) {
 /// Returns the state of a run of `lockstep train`. Its progress is the step of its latest checkpoint plus
 /// one, so that a checkpoint of step 0 counts.
 RunState trainer_state(const fs::path& checkpoints) {
-  const std::string prefix = "step-";
-  std::vector<fs::path> candidates = directory_entries(checkpoints, prefix);
+  const std::vector<std::int64_t> steps = trainer::steps_in(checkpoints);
   std::error_code no_link;
-  const fs::path latest = fs::read_symlink(checkpoints / "latest", no_link);
-  if (latest.filename().string().starts_with(prefix)) candidates = {latest};
-  RunState state;
-  for (const fs::path& candidate : candidates) {
-    const std::string name = candidate.filename();
-    const auto step = natural_number(name.substr(prefix.size()));
-    if (step && *step >= state.progress) state = {.progress = *step + 1, .latest = name};
-  }
-  return state;
+  std::int64_t step = trainer::step_of(fs::read_symlink(checkpoints / "latest", no_link));
+  if (step < 0 && !steps.empty()) step = steps.front();
+  return step < 0 ? RunState{} : RunState{.progress = step + 1, .latest = trainer::step_name(step)};
 }
 
 /// Returns `path` relative to `directory` if it is below that directory, and otherwise unchanged.

@@ -1,6 +1,6 @@
 #include "launch/relaunch/launch_watch.h"
 
-#include "trainer/files/rescue_token.h"
+#include "job/files/rescue_token.h"
 
 namespace lockstep::launch {
 namespace {

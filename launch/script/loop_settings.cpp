@@ -14,9 +14,7 @@
 #include "comm/exchange_settings.h"
 #include "comm/link_text.h"
 #include "core/config/presets.h"
-#include "launch/script/loop_rule.h"
-#include "trainer/setup/parts.h"
-#include "trainer/setup/schema.h"
+#include "job/settings/network.h"
 
 namespace lockstep::launch {
 namespace {
@@ -52,6 +50,13 @@ bool is_one_of(std::span<const std::string_view> keys, const std::string& settin
   throw Error(Fault::config, "'" + setting + "' does not apply to your own training loop", hint);
 }
 
+/// Throws if a request is `unsupported`. `alternative` says what works without Lockstep's loop.
+void reject_if(bool unsupported, const std::string& request, const std::string& alternative) {
+  if (!unsupported) return;
+  throw Error(Fault::config, request + " does not apply to your own training loop",
+              alternative + ", or use `lockstep train` with a model file: see docs/guides/pytorch.md");
+}
+
 void reject_misspelt_section(const std::string& setting) {
   const std::string section = setting.substr(0, setting.find_first_of(".="));
   const std::string meant = nearest(section, {"allreduce", "collectives", "compress", "debug", "exchange",
@@ -77,8 +82,26 @@ void check_components(const Config& config) {
 
 }  // namespace
 
-Config default_loop_config() {
-  Schema schema = trainer::trainer_schema();
+void check_loop_rule(const Config& config) {
+  const std::string name = config.part_name("sync");
+  const Options rule = config.part("sync");
+  const std::string omit = "omit it";
+  if (name == "diloco") {
+    reject_if(rule.integer("fragments") != 1, "sync.diloco.fragments", omit);
+    reject_if(rule.integer("delay") != 0, "sync.diloco.delay", omit);
+    reject_if(rule.real("blend") != 0, "sync.diloco.blend", omit);
+    reject_if(rule.real("residual_decay") != 1, "sync.diloco.residual_decay", omit);
+  } else if (name == "hybrid") {
+    reject_if(rule.boolean("asynchronous"), "sync.hybrid.asynchronous", omit);
+    reject_if(rule.given("staleness") && rule.integer("staleness") != 0, "sync.hybrid.staleness above 0",
+              omit);
+  } else {
+    reject_if(name != "bulk" && name != "local_sgd", "sync.name '" + name + "'",
+              "choose local_sgd, diloco or hybrid");
+  }
+}
+
+Config loop_config(Schema schema) {
   const std::set<std::string> kept{"run",       "train", "allreduce", "compress", "exchange",
                                    "transport", "debug", "sync",      "preset"};
   std::erase_if(schema.sections, [&](const SectionSchema& section) { return !kept.contains(section.path); });
@@ -116,14 +139,14 @@ Config with_python_settings(const Config& base, const std::vector<std::string>& 
   return config;
 }
 
-std::vector<std::string> without_presets(const std::vector<std::string>& overrides) {
+std::vector<std::string> without_presets(const Config& defaults, const std::vector<std::string>& overrides) {
   std::vector<std::string> expanded;
   for (const std::string& setting : overrides) {
     if (!setting.starts_with("preset")) {
       expanded.push_back(setting);
       continue;
     }
-    for (const auto& [key, given] : preset_values(default_loop_config().with({setting})))
+    for (const auto& [key, given] : preset_values(defaults.with({setting})))
       if (key != "compress.sample_every")  // only Lockstep's trainer samples the error
         expanded.push_back(key + "=" + given.value);
   }

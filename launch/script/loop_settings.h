@@ -10,7 +10,11 @@
 
 namespace lockstep::launch {
 
-[[nodiscard]] Config default_loop_config();
+/// Returns the defaults of those sections of the trainer's `schema` that apply, and of a script's own.
+[[nodiscard]] Config loop_config(Schema schema);
+
+/// Throws Fault::config for a rule, or a setting of one, that needs Lockstep's training loop.
+void check_loop_rule(const Config& config);
 
 /// `base` with "key=value" overrides. Throws Fault::config for settings that need Lockstep's trainer.
 [[nodiscard]] Config with_loop_settings(const Config& base, const std::vector<std::string>& overrides);
@@ -20,7 +24,8 @@ namespace lockstep::launch {
 [[nodiscard]] Config with_script_settings(const Config& base, std::vector<std::string> overrides);
 
 /// Returns checked `overrides` with the settings of each preset in its place.
-[[nodiscard]] std::vector<std::string> without_presets(const std::vector<std::string>& overrides);
+[[nodiscard]] std::vector<std::string> without_presets(const Config& defaults,
+                                                       const std::vector<std::string>& overrides);
 
 /// Returns the fields of CompressionPlan in python/lockstep/_base/compression_plan.py.
 [[nodiscard]] nlohmann::json compression_plan(const Config& config);

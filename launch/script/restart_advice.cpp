@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <sstream>
 
-#include "trainer/files/line_reader.h"
+#include "job/files/line_reader.h"
 
 namespace lockstep::launch {
 namespace {

@@ -13,9 +13,9 @@
 #include "core/excerpt.h"
 #include "core/system/command_output.h"
 #include "core/system/input_file.h"
+#include "job/files/run_file_names.h"
 #include "launch/relaunch/job_files.h"
 #include "slurm/submission/submission.h"
-#include "trainer/files/run_file_names.h"
 
 namespace lockstep::slurm {
 namespace {

@@ -1,7 +1,7 @@
 // Checks a job's container before the job is submitted, by starting it once on this machine.
 #pragma once
 
-#include "slurm/submission/checks.h"
+#include "slurm/submission/request.h"
 
 namespace lockstep::slurm {
 

@@ -11,15 +11,28 @@
 #include <optional>
 
 #include "comm/worlds.h"
+#include "core/config/config_text.h"
 #include "core/excerpt.h"
 #include "core/system/output.h"
+#include "job/frontend/python.h"
 #include "slurm/bad_nodes.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/site.h"
 #include "slurm/submission/image.h"
-#include "trainer/external/python.h"
 
 namespace lockstep::slurm {
+
+std::string threads_key(const Config& config) {
+  const std::string device = config.part_name("device");
+  return device == "cuda" ? "" : "device." + device + ".threads";
+}
+
+bool threads_unset(const Config& config) {
+  if (threads_key(config).empty()) return false;
+  const Options device = config.part("device");
+  return !device.given("threads") ||
+         device.where("threads").ends_with(std::string(" (") + kAutomaticOrigin + ")");
+}
 
 void print_warning(const std::string& text) {
   const char* const prefix = "warning: ";  // the notes of a run plan may already have it

@@ -3,7 +3,7 @@
 
 #include <string>
 
-#include "slurm/submission/checks.h"
+#include "slurm/submission/request.h"
 
 namespace lockstep::slurm {
 

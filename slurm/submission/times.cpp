@@ -9,9 +9,9 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "core/text.h"
+#include "job/files/run_file_names.h"
+#include "job/report/run_files.h"
 #include "slurm/sbatch_options.h"
-#include "trainer/files/run_file_names.h"
-#include "trainer/report/run_files.h"
 
 namespace lockstep::slurm {
 namespace {

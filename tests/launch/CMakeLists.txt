@@ -2,7 +2,7 @@ lockstep_test(
   launch
   SOURCES container_test.cpp gpu_binding_test.cpp job_laws_test.cpp job_machine_test.cpp job_rank_test.cpp launch_command_test.cpp
           launch_watch_test.cpp launcher_test.cpp messages_test.cpp run_arguments_test.cpp shell_text_test.cpp
-  LINKS lockstep::launch lockstep_test_support)
+  LINKS lockstep::launch)
 
 # `-n` with the real launcher, in a pseudo-terminal.
 find_package(Python3 COMPONENTS Interpreter QUIET)

@@ -2,7 +2,7 @@
 add_test(NAME project.layering COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/layering.sh ${PROJECT_SOURCE_DIR})
 add_test(NAME project.layering_control COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/layering_control.sh
                                                ${CMAKE_CURRENT_SOURCE_DIR}/layering.sh)
-foreach(room core comm data models trainer launch slurm analysis cli api include python examples)
+foreach(room core comm data models job trainer launch slurm analysis cli api include python examples)
   list(APPEND rooms ${PROJECT_SOURCE_DIR}/${room})
 endforeach()
 add_test(NAME project.sizes COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/sizes.sh 400 60 ${rooms})

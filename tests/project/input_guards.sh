@@ -41,4 +41,4 @@ for line in 'std::ifstream in(path);' 'std::ifstream{path} >> x;' 'file_.open(pa
 done
 
 cd "$1"
-check core comm data models trainer launch slurm analysis cli api
+check core comm data models job trainer launch slurm analysis cli api

@@ -2,38 +2,36 @@
 # layering.sh ROOT: checks the sources against the table of directories in docs/architecture.md.
 # - Every source directory is in the table and has at most about 40 files.
 # - A file includes only from its own row or from earlier ones, and comm, data and models never from each other.
-# - A file is in the namespace of its directory, such as lockstep::comm or, for analysis/bench/, lockstep::bench. No header has a using-directive.
+# - A file is in the namespace of its directory, such as lockstep::comm or, for analysis/bench/, lockstep::bench.
+#   job/ shares lockstep::trainer. No header has a using-directive.
+# - job/, launch/, slurm/ and the API of scripts reach no header of trainer/, data/ or models/, not even indirectly.
 # - The generic trainer reaches no graph or HDF5 header, not even indirectly.
 # - Only the files that the wheel compiles for each MPI ABI reach mpi.h: api/, and mpi*.cpp and peer_loss.cpp in comm/.
 # - Only the backend registries have preprocessor switches for GPUs.
 set -euo pipefail
 cd "$1"
 
-find core comm data models trainer launch slurm analysis cli api include tests -name '*.h' -o -name '*.cpp' -o -name '*.cu' -o -name '*.cuh' | LC_ALL=C sort |
+find core comm data models job trainer launch slurm analysis cli api include tests -name '*.h' -o -name '*.cpp' -o -name '*.cu' -o -name '*.cuh' | LC_ALL=C sort |
   awk -v most_files=42 '
   function fail(text) { print text; failed = 1 }
   function directory(path) { sub(/[^\/]*$/, "", path); return path }
   function top(path) { sub(/\/.*/, "", path); return path }
   function namespace_of(path) {
     sub(/^analysis\//, "", path)
+    sub(/^job\//, "trainer/", path)
     return top(path) ~ /^(core|include)$/ ? "lockstep" : "lockstep::" top(path)
   }
-  # The chain of includes from a file to a graph or HDF5 header, or "".
-  function leak(file,    i, rest) {
-    if (file ~ /^(models|data)\/[a-z0-9]+\/|^data\/dataset\.h|^hdf5\.h/ && file !~ /^data\/io\//) return file
-    if (file in chain) return chain[file]
-    chain[file] = ""
-    for (i = 1; i <= count[file]; ++i) if ((rest = leak(includes[file, i])) != "") return chain[file] = file " -> " rest
+  # The chain of includes from a file to a header that matches `pattern`, or "".
+  function chain_to(pattern, file,    i, rest) {
+    if (file ~ pattern && !(pattern == graph_or_hdf5 && file ~ /^data\/io\//)) return file
+    if ((pattern, file) in chain) return chain[pattern, file]
+    chain[pattern, file] = ""
+    for (i = 1; i <= count[file]; ++i)
+      if ((rest = chain_to(pattern, includes[file, i])) != "") return chain[pattern, file] = file " -> " rest
     return ""
   }
-  function reaches_mpi(file,    i) {
-    if (file == "mpi.h") return 1
-    if (file in has_mpi) return has_mpi[file]
-    has_mpi[file] = 0
-    for (i = 1; i <= count[file]; ++i) if (reaches_mpi(includes[file, i])) return has_mpi[file] = 1
-    return 0
-  }
   BEGIN {
+    graph_or_hdf5 = "^(models|data)/[a-z0-9]+/|^data/dataset[.]h|^hdf5[.]h"
     while ((getline line < "docs/architecture.md") > 0) {
       if (line !~ /^\| `[a-z0-9_\/]+\/`/) continue
       ++rows
@@ -64,9 +62,11 @@ find core comm data models trainer launch slurm analysis cli api include tests -
     for (n = 1; n <= NR; ++n) {
       file = files[n]
       generic = file ~ /^trainer\/(optim|step|sync|metric|report|setup|run)\/|^tests\/trainer\/custom\/module_test/
-      if (generic && leak(file) != "") fail("the generic trainer depends on a graph or on HDF5: " leak(file))
+      if (generic && (leak = chain_to(graph_or_hdf5, file)) != "") fail("the generic trainer depends on a graph or on HDF5: " leak)
+      serves_scripts = file ~ /^(job|launch|slurm|api)\// && file !~ /^api\/(train|weights)\.cpp$/
+      if (serves_scripts && (leak = chain_to("^(trainer|data|models)/", file)) != "") fail("the runner of scripts depends on the trainer: " leak)
       compiled_once = file ~ /\.cpp$/ && file !~ /^(api|tests)\/|^comm\/.*\/(mpi(_.*)?|peer_loss)\.cpp$/
-      if (compiled_once && reaches_mpi(file)) fail(file " reaches mpi.h, but the wheel compiles it once for all MPI ABIs")
+      if (compiled_once && chain_to("^mpi[.]h$", file) != "") fail(file " reaches mpi.h, but the wheel compiles it once for all MPI ABIs")
       if (!(directory(file) in row)) continue
       for (i = 1; i <= count[file]; ++i) {
         header = includes[file, i]

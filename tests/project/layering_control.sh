@@ -4,7 +4,7 @@ set -euo pipefail
 check=$(realpath "$1")
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
-cp -r "$(dirname "$check")"/../../{core,comm,data,models,trainer,launch,slurm,analysis,cli,api,include,tests,docs} "$tree"
+cp -r "$(dirname "$check")"/../../{core,comm,data,models,job,trainer,launch,slurm,analysis,cli,api,include,tests,docs} "$tree"
 cd "$tree"
 "$check" .
 
@@ -25,6 +25,11 @@ rejects 'may not include' '#include "data/loader/loader.h"' data/hdf5/wrong.h
 rejects 'may not include' '#include "analysis/report/chart.h"' trainer/builtin/wrong.h
 rejects 'may not include' '#include "slurm/job.h"' launch/ranks/wrong.h
 rejects 'may not include' '#include "analysis/report/chart.h"' slurm/submission/wrong.h
+rejects 'depends on the trainer' '#include "models/versions.h"' job/report/wrong.h
+rejects 'depends on the trainer' '#include "trainer/setup/schema.h"' launch/script/wrong.h
+rejects 'depends on the trainer' '#include "data/source.h"' slurm/submission/wrong.h
+rejects 'depends on the trainer' '#include "trainer/report/sinks.h"' api/script_wrong.cpp
+rejects 'cli/trained_model.h ->' '#include "cli/trained_model.h"' api/collectives/wrong.cpp
 rejects 'depends on a graph' '#include "models/graph/executor.h"' trainer/step/wrong.h
 rejects 'builtin/data_sets.h ->' '#include "trainer/builtin/data_sets.h"' tests/trainer/custom/module_test_wrong.h
 rejects 'belongs in namespace lockstep::forecast' 'namespace lockstep::trainer {' analysis/forecast/wrong.h

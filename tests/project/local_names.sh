@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$1"
 
 # shellcheck disable=SC2016  # the quoted text is an awk program
-find core comm data models trainer launch slurm analysis cli api \( -name cuda -o -name nccl -o -name peer \) -prune -o \( -name '*.h' -o -name '*.cpp' \) -print |
+find core comm data models job trainer launch slurm analysis cli api \( -name cuda -o -name nccl -o -name peer \) -prune -o \( -name '*.h' -o -name '*.cpp' \) -print |
   LC_ALL=C sort | xargs awk '
   FNR == 1 { library = FILENAME; sub(/\/.*/, "", library); anonymous = 0 }
   /^namespace lockstep.*\{/ { space[FILENAME] = library " " $2 }

@@ -10,7 +10,7 @@ from lockstep._base import library, run_files  # noqa: E402
 
 
 def test_the_shared_file_names_are_those_of_the_header():
-    header = (ROOT / "trainer/files/run_file_names.h").read_text()
+    header = (ROOT / "job/files/run_file_names.h").read_text()
     names = {
         re.sub("(?<=.)([A-Z])", r"_\1", constant).upper(): name
         for constant, name in re.findall(r' k(\w+) = "(.*?)"', header)

@@ -11,9 +11,9 @@
 #include <thread>
 #include <utility>
 
+#include "job/files/stop_file.h"
 #include "tests/support/scratch_directory.h"
 #include "tests/support/slow_machine.h"
-#include "trainer/files/stop_file.h"
 
 namespace lockstep::trainer::signals_test {
 namespace {

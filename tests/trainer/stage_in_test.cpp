@@ -13,11 +13,11 @@
 #include "comm/worlds.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/self_contained.h"
+#include "job/files/file_broadcast.h"
 #include "tests/support/refusal.h"
 #include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/builtin/stage_in.h"
-#include "trainer/files/file_broadcast.h"
 
 namespace lockstep::trainer::stage_in_test {
 namespace {

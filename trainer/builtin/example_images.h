@@ -5,7 +5,7 @@
 #include <utility>
 
 #include "core/shape.h"
-#include "trainer/files/png.h"
+#include "trainer/metric/png.h"
 
 namespace lockstep::trainer {
 

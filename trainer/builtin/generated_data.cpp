@@ -8,7 +8,7 @@
 #include "core/config/yaml_text.h"
 #include "data/import/tools.h"
 #include "data/io/partial_file.h"
-#include "trainer/files/disks.h"
+#include "job/files/disks.h"
 #include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {

@@ -14,8 +14,8 @@
 #include "data/schema/files/file_survey.h"
 #include "data/schema/files/fingerprint.h"
 #include "data/schema/open_samples.h"
-#include "trainer/files/line_reader.h"
-#include "trainer/files/run_file_names.h"
+#include "job/files/line_reader.h"
+#include "job/files/run_file_names.h"
 
 namespace lockstep::trainer {
 namespace {

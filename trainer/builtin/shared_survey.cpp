@@ -10,8 +10,8 @@
 #include "core/system/log.h"
 #include "core/system/output.h"
 #include "data/schema/open_samples.h"
-#include "trainer/files/line_reader.h"
-#include "trainer/files/run_file_names.h"
+#include "job/files/line_reader.h"
+#include "job/files/run_file_names.h"
 
 namespace lockstep::trainer {
 namespace {

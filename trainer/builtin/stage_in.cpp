@@ -10,7 +10,7 @@
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/self_contained.h"
 #include "data/schema/open_samples.h"
-#include "trainer/files/file_broadcast.h"
+#include "job/files/file_broadcast.h"
 
 namespace lockstep::trainer {
 

@@ -10,7 +10,7 @@
 
 #include "comm/collectives.h"
 #include "core/config/options.h"
-#include "trainer/files/scratch_files.h"
+#include "job/files/scratch_files.h"
 
 namespace lockstep::trainer {
 

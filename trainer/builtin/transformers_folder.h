@@ -5,7 +5,7 @@
 
 #include "data/text/tokenizer.h"
 #include "models/graph/graph.h"
-#include "trainer/files/named_tensors.h"
+#include "trainer/checkpoint/named_tensors.h"
 
 namespace lockstep::trainer {
 

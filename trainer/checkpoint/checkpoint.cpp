@@ -12,13 +12,13 @@
 
 #include "core/error.h"
 #include "core/system/output.h"
+#include "job/files/disk_space.h"
+#include "job/files/manifest.h"
+#include "job/files/run_file_names.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/partial_files.h"
 #include "trainer/checkpoint/state_broadcast.h"
 #include "trainer/checkpoint/state_file.h"
-#include "trainer/files/disk_space.h"
-#include "trainer/files/run_file_names.h"
 
 namespace lockstep::trainer {
 
@@ -224,10 +224,6 @@ void expect_none(const fs::path& directory, comm::Control& control, const std::v
 }
 
 }  // namespace
-
-std::string checkpoint_name(std::int64_t step) {
-  return step < 0 ? "" : kCheckpointsDirectory + ("/" + step_name(step));
-}
 
 std::string save_checkpoint(const std::string& run_directory, const Checkpoint& checkpoint,
                             const KeepRule& keep, comm::Control& control, const Disks& disks) {

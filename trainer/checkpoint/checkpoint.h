@@ -13,8 +13,9 @@
 
 #include "comm/collectives.h"
 #include "core/tensor/state.h"
+#include "job/files/checkpoint_steps.h"
+#include "job/files/disks.h"
 #include "trainer/checkpoint/state_file.h"
-#include "trainer/files/disks.h"
 
 namespace lockstep::trainer {
 
@@ -35,9 +36,6 @@ struct KeepRule {
   std::int64_t newest = 2;           ///< how many to keep
   std::optional<std::int64_t> best;  ///< a step whose checkpoint is kept besides
 };
-
-/// Where a run keeps the checkpoint of `step`, relative to its directory; empty for -1, none.
-[[nodiscard]] std::string checkpoint_name(std::int64_t step);
 
 /// Collective, blocking. Rank 0 writes shared.h5 and the manifest, and ranks with state of their own a file
 /// each, which all end up on rank 0's disk. Returns the path relative to the run directory. Throws

@@ -18,16 +18,6 @@ inline constexpr const char* kPeriodicMarker = "guard";
 /// Run state of the same step that was recorded after the checkpoint was written.
 inline constexpr const char* kLater = "later.h5";
 
-[[nodiscard]] std::filesystem::path checkpoints_of(const std::string& run_directory);
-[[nodiscard]] std::string step_name(std::int64_t step);
-/// Steps that have a directory, newest first.
-[[nodiscard]] std::vector<std::int64_t> steps_in(const std::filesystem::path& directory);
-
-/// True if every file of the checkpoint in `place` matches its manifest. Reads all of them.
-[[nodiscard]] bool is_intact(const std::filesystem::path& place);
-/// The step of the newest checkpoint, if there is one.
-[[nodiscard]] std::optional<std::int64_t> newest_step(const std::filesystem::path& directory);
-
 struct ResolvedCheckpoint {
   std::filesystem::path directory;
   std::string alias;  ///< "latest" or "best" if the path selected it that way, otherwise empty

@@ -13,7 +13,7 @@
 
 #include "core/error.h"
 #include "core/json_text.h"
-#include "trainer/checkpoint/manifest.h"
+#include "job/files/manifest.h"
 #include "trainer/checkpoint/state_broadcast.h"
 #include "trainer/checkpoint/state_file.h"
 

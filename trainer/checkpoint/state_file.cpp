@@ -1,7 +1,5 @@
 #include "trainer/checkpoint/state_file.h"
 
-#include <zlib.h>
-
 #include <algorithm>
 #include <cstring>
 #include <filesystem>
@@ -163,26 +161,6 @@ StoredTensors open_model_state(const std::string& path) {
     throw Error(Fault::checkpoint, "the checkpoint file '" + path + "' contains no model",
                 "use a checkpoint that was written by Lockstep");
   });
-}
-
-FileSum sum_file(const std::string& path) {
-  expect_file(path, {.fault = Fault::checkpoint, .what = "the checkpoint file"});
-  std::ifstream file(path, std::ios::binary);
-  const auto unreadable = [&] {
-    return Error(Fault::checkpoint, "cannot read '" + path + "'", "check the path and the file permissions");
-  };
-  if (!file) throw unreadable();
-  FileSum sum{0, static_cast<std::uint32_t>(crc32(0, nullptr, 0))};
-  std::error_code unknown;
-  std::vector<char> block(std::clamp<std::uintmax_t>(std::filesystem::file_size(path, unknown), 1, 1 << 20));
-  while (file.read(block.data(), static_cast<std::streamsize>(block.size())) || file.gcount() > 0) {
-    const auto got = file.gcount();
-    sum.bytes += got;
-    sum.crc = static_cast<std::uint32_t>(
-        crc32(sum.crc, reinterpret_cast<const Bytef*>(block.data()), static_cast<uInt>(got)));
-  }
-  if (file.bad()) throw unreadable();
-  return sum;
 }
 
 }  // namespace lockstep::trainer

@@ -1,5 +1,4 @@
-// A StateMap as an HDF5 file: one dataset per key, scopes become groups. Written whole, flushed to the disk,
-// and summed (CRC-32) so that damage is found before anything is loaded.
+// A StateMap as an HDF5 file: one dataset per key, scopes become groups. Written whole and flushed to disk.
 #pragma once
 
 #include <cstdint>
@@ -11,16 +10,10 @@
 
 #include "core/error.h"
 #include "core/tensor/state.h"
-#include "trainer/files/named_tensors.h"
+#include "job/files/manifest.h"
+#include "trainer/checkpoint/named_tensors.h"
 
 namespace lockstep::trainer {
-
-/// What a manifest remembers of a file.
-struct FileSum {
-  std::int64_t bytes = 0;
-  std::uint32_t crc = 0;
-  friend bool operator==(const FileSum&, const FileSum&) = default;
-};
 
 /// Writes and syncs. Throws Fault::checkpoint naming the file and the system's reason (disk full,
 /// unwritable).
@@ -41,8 +34,6 @@ void read_state_slices(const std::string& path, const std::map<std::string, std:
 /// The model in the shared part of a checkpoint: parameters (averaged ones where there are any) and state.
 /// Momenta and the rest stay in the file. Throws Fault::checkpoint naming the file, also when it holds none.
 [[nodiscard]] StoredTensors open_model_state(const std::string& path);
-/// Size and CRC-32 of the file's bytes. Throws Fault::checkpoint when it cannot be read.
-[[nodiscard]] FileSum sum_file(const std::string& path);
 
 /// Runs `work`, turning data faults of the file layer into checkpoint faults.
 template <class Work>

@@ -6,8 +6,8 @@
 #include <utility>
 #include <vector>
 
-#include "trainer/files/png.h"
 #include "trainer/metric/metric.h"
+#include "trainer/metric/png.h"
 
 namespace lockstep::trainer {
 

@@ -3,15 +3,12 @@
 
 #include <cstdint>
 #include <string>
-#include <utility>
 #include <vector>
 
 #include "comm/collectives.h"
+#include "job/report/run_status.h"
 
 namespace lockstep::trainer {
-
-/// Numbers by name, in order.
-using NamedValues = std::vector<std::pair<std::string, double>>;
 
 /// One of the datasets that a source provides in turn.
 struct EvaluationSet {

@@ -1,7 +1,7 @@
 #include "trainer/report/evaluation_file.h"
 
 #include "core/system/output.h"
-#include "trainer/files/run_file_names.h"
+#include "job/files/run_file_names.h"
 #include "trainer/metric/class_results.h"
 #include "trainer/report/log_lines.h"
 

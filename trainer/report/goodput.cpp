@@ -7,11 +7,10 @@
 #include "core/system/host_clock.h"
 #include "core/system/launcher.h"
 #include "core/system/output.h"
-#include "trainer/files/line_reader.h"
-#include "trainer/files/run_file_names.h"
-#include "trainer/files/run_lock.h"
-#include "trainer/report/json_fields.h"
-#include "trainer/report/progress.h"
+#include "job/files/line_reader.h"
+#include "job/files/run_file_names.h"
+#include "job/files/run_lock.h"
+#include "job/report/json_fields.h"
 
 namespace lockstep::trainer {
 

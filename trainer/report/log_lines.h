@@ -2,7 +2,8 @@
 // values.
 #pragma once
 
-#include "trainer/report/run_files.h"
+#include "job/report/run_files.h"
+#include "trainer/report/run_log.h"
 
 namespace lockstep::trainer {
 

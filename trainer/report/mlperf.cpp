@@ -8,8 +8,8 @@
 
 #include "core/json_text.h"
 #include "core/system/log.h"
-#include "trainer/files/line_file.h"
-#include "trainer/files/line_reader.h"
+#include "job/files/line_file.h"
+#include "job/files/line_reader.h"
 #include "trainer/report/log_lines.h"
 #include "trainer/report/sinks.h"
 

@@ -1,8 +1,5 @@
 #include "trainer/report/progress.h"
 
-#include <spdlog/fmt/fmt.h>
-
-#include <chrono>
 #include <cmath>
 #include <utility>
 
@@ -92,18 +89,8 @@ void Progress::load(const StateReader& reader, std::int64_t step) {
   evaluated = reader.has("judged") ? reader.integer("judged") : step;
 }
 
-std::string duration_text(double seconds) {
-  const long long whole = std::llround(seconds), minutes = std::llround(seconds / 60);
-  if (whole >= 3600) return fmt::format("{}h{:02}m", minutes / 60, minutes % 60);
-  return fmt::format("{}m{:02}s", whole / 60, whole % 60);
-}
-
 double seconds_left(double elapsed_s, std::int64_t first, std::int64_t done, std::int64_t steps) {
   return elapsed_s / static_cast<double>(done - first) * static_cast<double>(steps - done);
-}
-
-double unix_time_s() {
-  return std::chrono::duration<double>(std::chrono::system_clock::now().time_since_epoch()).count();
 }
 
 }  // namespace lockstep::trainer

@@ -7,19 +7,10 @@
 #include <vector>
 
 #include "core/tensor/state.h"
+#include "job/report/run_status.h"
 #include "trainer/optim/plateau.h"
 
 namespace lockstep::trainer {
-
-/// Seconds of a run up to the evaluation that ended it, each counted once.
-struct SpentTime {
-  double start = 0;       ///< before the first step: opening data, building the model, connecting ranks
-  double data = 0;        ///< steps waited for data
-  double steps = 0;       ///< all else between the others
-  double evaluation = 0;  ///< evaluations
-  double saving = 0;      ///< training waited for checkpoints
-  [[nodiscard]] double total() const { return start + data + steps + evaluation + saving; }
-};
 
 struct Progress {
   std::int64_t first = 0;       ///< step at which this process began
@@ -64,12 +55,8 @@ struct Progress {
   void load(const StateReader& reader, std::int64_t step);
 };
 
-/// "0m07s", "59m59s"; from an hour on "1h00m". Rounded to what is shown.
-[[nodiscard]] std::string duration_text(double seconds);
 /// Until `steps` are done, when those from `first` to `done` (at least one) took `elapsed_s`.
 [[nodiscard]] double seconds_left(double elapsed_s, std::int64_t first, std::int64_t done,
                                   std::int64_t steps);
-
-[[nodiscard]] double unix_time_s();
 
 }  // namespace lockstep::trainer

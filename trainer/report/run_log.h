@@ -10,49 +10,12 @@
 #include <string_view>
 #include <vector>
 
+#include "job/report/run_status.h"
 #include "trainer/metric/evaluate.h"
 #include "trainer/report/progress.h"
-#include "trainer/report/run_status.h"
 #include "trainer/step/options.h"
 
 namespace lockstep::trainer {
-
-/// What the run is, for the header on the terminal and the summary.
-struct RunFacts {
-  std::string config;  ///< resolved, for config.yaml; empty leaves that as it is
-  std::string model;
-  std::string data;
-  std::vector<std::string> data_lines;  ///< what the model gets from it, with labels
-  std::string device;
-  std::string schedule;
-  std::string compressor = "none";
-  std::string compression_pattern;  ///< how compressed values travel; empty without any
-  std::string simulated_link;       ///< empty: the network is real
-  std::string world;
-  std::string recipe;      ///< optimizer, learning-rate schedule and loss; may be empty
-  std::string evaluation;  ///< the split, and the metric that selects the best checkpoint; may be empty
-  int ranks = 1;
-  std::int64_t parameters = 0;
-  std::int64_t global_batch = 0;
-  bool batch_varies = false;      ///< the batch size varies, so `global_batch` and `microbatch` are averages
-  std::int64_t more_samples = 0;  ///< see Progress
-  std::int64_t microbatch = 0;
-  std::int64_t microbatches_per_step = 0;
-  std::int64_t steps = 0;
-  std::int64_t first_step = 0;
-  std::int64_t steps_per_epoch = 1;
-  std::int64_t samples = 0;  ///< of the training data
-  std::int64_t seed = 0;
-  std::int64_t buckets = 0;
-  std::string unit = "samples";
-  double units_per_sample = 1;  ///< tokens per sample for language models
-  double startup_s = 0;         ///< since this process began
-  bool nominal_bytes = false;   ///< the bytes sent include estimates for the collectives of MPI or NCCL
-  /// Seen in so many steps.
-  [[nodiscard]] std::int64_t samples_after(std::int64_t done) const noexcept {
-    return done * global_batch + more_samples;
-  }
-};
 
 /// One finished step and the time since the one before finished.
 struct StepRecord {
@@ -111,17 +74,5 @@ class RunLog {
                                                    bool quiet = false);
 /// Every other rank: says nothing.
 [[nodiscard]] std::unique_ptr<RunLog> make_silent_log();
-
-/// Whether `directory` has results that only a resumed run may change.
-[[nodiscard]] bool holds_run(const std::string& directory);
-
-class RunLock;
-/// Makes the run directory (and parents), claims it if asked to, and writes config.yaml into it, unless
-/// `resume` finds one there: that describes the checkpoints until the log starts. Empty `wanted`:
-/// runs/<name>-<number>, the first number that is free. Throws Fault::config when it cannot be
-/// written, or when it holds another run and `resume` is false, and Fault::busy when another job has claimed
-/// it.
-[[nodiscard]] std::string make_run_directory(const std::string& wanted, const std::string& name, bool resume,
-                                             const std::string& resolved_config, RunLock* claim = nullptr);
 
 }  // namespace lockstep::trainer

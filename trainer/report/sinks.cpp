@@ -3,6 +3,8 @@
 #include <utility>
 
 #include "core/text.h"
+#include "job/report/tensorboard.h"
+#include "trainer/report/log_lines.h"
 
 namespace lockstep::trainer {
 
@@ -32,7 +34,39 @@ class AllLogs final : public RunLog {
   std::vector<std::unique_ptr<RunLog>> logs_;
 };
 
+class TensorboardLog final : public RunLog {
+ public:
+  TensorboardLog(const Options& /*options*/, SinkContext place) : place_(std::move(place)) {}
+
+  void start(const RunFacts& facts) override {
+    facts_ = facts;
+    file_.emplace(place_.directory, facts.first_step);
+  }
+  void step(const StepRecord& record) override {
+    if (file_ && has_line(record.result.step, place_.log_every, facts_))
+      file_->add(record.result.step + 1, "train/", JsonFields::write(step_line(record, facts_)));
+  }
+  void evaluation(std::int64_t step, const Evaluation& evaluation, bool /*best*/) override {
+    statistic(step, "eval", evaluation.values);
+  }
+  void statistic(std::int64_t step, const std::string& event, const NamedValues& values) override {
+    const std::string group = event == "noise_scale" ? "noise" : event;  // a released tag
+    if (file_) file_->add(step, group + "/", JsonFields::write(values));
+  }
+  void finish(const RunEnd& /*end*/) override { file_.reset(); }
+
+ private:
+  SinkContext place_;
+  RunFacts facts_;
+  std::optional<EventFile> file_;
+};
+
 }  // namespace
+
+const SinkRegistry::Row kTensorboard{"tensorboard",
+                                     "TensorBoard event files in the run directory",
+                                     {},
+                                     SinkRegistry::construct<TensorboardLog>};
 
 const SinkRegistry& sinks() {
   static const SinkRegistry::Row kRows[] = {kTensorboard, kMlperf};

@@ -1,4 +1,4 @@
-// Log sinks for other tools' formats, each with one source file and one registry entry. They receive the same
+// Log sinks for other tools' formats, each with one registry entry. They receive the same
 // events as the main log (run_log.h). A write error never fails the run; it is reported once.
 #pragma once
 

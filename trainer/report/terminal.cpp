@@ -4,7 +4,7 @@
 
 #include <cstdio>
 
-#include "trainer/report/progress.h"
+#include "job/report/run_status.h"
 
 namespace lockstep::trainer {
 

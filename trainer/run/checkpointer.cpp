@@ -10,8 +10,7 @@
 #include "core/hash.h"
 #include "core/system/host_clock.h"
 #include "core/system/log.h"
-#include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/checkpoint/manifest.h"
+#include "job/files/manifest.h"
 
 namespace lockstep::trainer {
 

@@ -2,9 +2,8 @@
 #include <fstream>
 
 #include "core/system/host_name.h"
-#include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/files/run_file_names.h"
-#include "trainer/report/run_files.h"
+#include "job/files/run_file_names.h"
+#include "job/report/run_files.h"
 #include "trainer/run/run_context.h"
 #include "trainer/setup/effective_settings.h"
 #include "trainer/setup/input_paths.h"

@@ -5,7 +5,7 @@
 // on all ranks. State that only other ranks had, residuals, and data in flight are dropped.
 #pragma once
 
-#include "trainer/files/rescue_token.h"
+#include "job/files/rescue_token.h"
 #include "trainer/run/stop_request.h"
 
 namespace lockstep::trainer {

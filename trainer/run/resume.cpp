@@ -7,13 +7,13 @@
 #include <utility>
 
 #include "core/hash.h"
-#include "trainer/checkpoint/manifest.h"
+#include "job/files/manifest.h"
+#include "job/files/run_file_names.h"
+#include "job/report/run_files.h"
 #include "trainer/checkpoint/reshard.h"
-#include "trainer/files/run_file_names.h"
 #include "trainer/metric/evaluate.h"
 #include "trainer/metric/target.h"
 #include "trainer/optim/rate_schedule.h"
-#include "trainer/report/run_files.h"
 #include "trainer/run/state_kinds.h"
 #include "trainer/run/step_engine.h"
 #include "trainer/setup/resume_policy.h"

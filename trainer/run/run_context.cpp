@@ -12,10 +12,9 @@
 
 #include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
-#include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/files/run_file_names.h"
+#include "job/files/run_file_names.h"
+#include "job/report/run_files.h"
 #include "trainer/optim/parameter_rates.h"
-#include "trainer/report/run_files.h"
 #include "trainer/run/diagnose.h"
 #include "trainer/run/run_facts.h"
 #include "trainer/run/state_kinds.h"

@@ -4,7 +4,7 @@
 #include <chrono>
 
 #include "core/system/log.h"
-#include "trainer/usage/usage_record.h"
+#include "job/usage/usage_record.h"
 
 namespace lockstep::trainer {
 

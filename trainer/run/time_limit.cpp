@@ -7,8 +7,8 @@
 
 #include "core/system/host_clock.h"
 #include "core/system/slurm_queue.h"
-#include "trainer/files/run_lock.h"
-#include "trainer/usage/usage_record.h"
+#include "job/files/run_lock.h"
+#include "job/usage/usage_record.h"
 
 namespace lockstep::trainer {
 

@@ -14,13 +14,6 @@
 
 namespace lockstep::trainer {
 
-/// How much of a run is complete and saved.
-struct RunStatus {
-  std::int64_t step = 0;   ///< completed updates
-  std::string checkpoint;  ///< the newest, relative to the run directory; empty: none
-  double save_s = 0;       ///< duration of the longest save
-};
-
 /// How the loop reaches the job when a rank fails. Each may be null.
 struct FailureHooks {
   std::function<void()> record;     ///< called from a catch clause: records the error in the run directory

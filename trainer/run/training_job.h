@@ -10,10 +10,10 @@
 #include <string>
 
 #include "comm/collectives.h"
-#include "trainer/files/run_lock.h"
+#include "job/files/run_lock.h"
+#include "job/usage/usage_monitor.h"
 #include "trainer/run/training.h"
 #include "trainer/setup/batch_plan.h"
-#include "trainer/usage/usage_monitor.h"
 
 namespace lockstep::trainer {
 

@@ -3,7 +3,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "comm/compress/patterns/pattern.h"
-#include "trainer/setup/parts.h"
+#include "job/settings/network.h"
 #include "trainer/setup/schema.h"
 
 namespace lockstep::trainer {

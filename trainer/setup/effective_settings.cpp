@@ -3,8 +3,8 @@
 #include <algorithm>
 
 #include "core/system/launcher.h"
+#include "job/settings/network.h"
 #include "trainer/setup/evaluation_settings.h"
-#include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {
 

@@ -6,11 +6,9 @@
 #include <string>
 #include <vector>
 
-#include "comm/collectives.h"
-#include "comm/transport.h"
-#include "comm/transport/simulated_link.h"
 #include "core/config/options.h"
 #include "data/source.h"
+#include "job/settings/network.h"
 #include "trainer/metric/evaluate.h"
 #include "trainer/setup/batch_plan.h"
 #include "trainer/step/options.h"
@@ -42,28 +40,8 @@ namespace lockstep::trainer {
 
 [[nodiscard]] EvaluationOptions evaluation_options(const Config& config, std::int64_t microbatch);
 
-/// The schedule that the config names; for `by_place` the one that suits the device, the mode, and whether
-/// all ranks are on one node. `ranks` is 0 if unknown.
-[[nodiscard]] std::string schedule_name(const Config& config, Device device, bool one_node, int ranks = 0);
-[[nodiscard]] std::unique_ptr<comm::Schedule> make_schedule(const Config& config, Device device,
-                                                            bool one_node, int ranks = 0);
-/// The simulated link of the section `debug`.
-[[nodiscard]] comm::LinkSimulation link_simulation(const Config& config);
-/// Collective. The ranks of `world` on that link, or `world` itself. See comm::simulate_link().
-[[nodiscard]] std::shared_ptr<comm::World> network_of(const Config& config, comm::World& world);
-/// The same on every rank.
-[[nodiscard]] bool on_one_node(const comm::World& world);
-
 /// The compute stream of a replica.
 [[nodiscard]] std::unique_ptr<Stream> compute_stream(const Config& config, Device device);
-
-/// Collective. Sums of buffers on `device` by `schedule`, over the transport that the config names.
-[[nodiscard]] std::unique_ptr<comm::Collectives> connect(const Config& config, comm::World& world,
-                                                         Device device,
-                                                         std::shared_ptr<const comm::Schedule> schedule);
-
-/// Collective. Sums and messages of host memory, for control.
-[[nodiscard]] std::unique_ptr<comm::Collectives> host_collectives(const Config& config, comm::World& world);
 
 /// Samples of a microbatch in evaluation, also when the config's batch says nothing that fits one rank.
 [[nodiscard]] std::int64_t evaluation_microbatch(const Config& config);

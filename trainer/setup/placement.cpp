@@ -11,7 +11,7 @@
 #include "core/random.h"
 #include "core/system/gpu_inventory.h"
 #include "core/system/log.h"
-#include "trainer/setup/parts.h"
+#include "job/settings/network.h"
 
 namespace lockstep::trainer {
 

@@ -9,7 +9,6 @@
 #include "core/json_text.h"
 #include "core/system/path_text.h"
 #include "trainer/checkpoint/checkpoint.h"
-#include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/checkpoint/state_file.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"

@@ -17,8 +17,7 @@
 #include "core/json_text.h"
 #include "core/system/input_file.h"
 #include "core/tensor/state.h"
-#include "trainer/files/run_file_names.h"
-#include "trainer/setup/parts.h"
+#include "job/files/run_file_names.h"
 
 namespace lockstep::trainer {
 

@@ -5,7 +5,7 @@
 #include <map>
 #include <string>
 
-#include "trainer/files/named_tensors.h"
+#include "trainer/checkpoint/named_tensors.h"
 
 namespace lockstep::trainer {
 

@@ -10,10 +10,10 @@
 
 #include "core/error.h"
 #include "core/system/input_file.h"
+#include "job/files/run_file_names.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/checkpoint/state_file.h"
-#include "trainer/files/run_file_names.h"
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/state_dict.h"
 #include "trainer/weights/torch_file.h"

@@ -8,7 +8,7 @@
 #include "core/config/options.h"
 #include "core/tensor/parameters.h"
 #include "models/weight_conventions.h"
-#include "trainer/files/named_tensors.h"
+#include "trainer/checkpoint/named_tensors.h"
 #include "trainer/weights/weight_file.h"
 
 namespace lockstep::trainer {

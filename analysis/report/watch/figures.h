@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "analysis/report/watch/terminal.h"
-#include "trainer/report/run_status.h"
+#include "job/report/run_status.h"
 
 namespace lockstep::report::watch {
 

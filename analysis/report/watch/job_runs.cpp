@@ -6,8 +6,8 @@
 #include <vector>
 
 #include "core/system/input_file.h"
-#include "trainer/files/run_file_names.h"
-#include "trainer/report/run_files.h"
+#include "job/files/run_file_names.h"
+#include "job/report/run_files.h"
 
 namespace lockstep::report::watch {
 

@@ -13,7 +13,7 @@
 #include "analysis/report/stored_run.h"
 #include "core/system/input_file.h"
 #include "core/text.h"
-#include "trainer/files/run_file_names.h"
+#include "job/files/run_file_names.h"
 
 namespace lockstep::report::watch {
 

@@ -9,8 +9,8 @@
 
 #include "analysis/report/stored_run.h"
 #include "core/system/slurm_queue.h"
-#include "trainer/report/run_files.h"
-#include "trainer/usage/usage_record.h"
+#include "job/report/run_files.h"
+#include "job/usage/usage_record.h"
 
 namespace lockstep::report::watch {
 

@@ -12,7 +12,7 @@
 #include "analysis/report/diagnosis_text.h"
 #include "analysis/report/watch/figures.h"
 #include "core/device/memory.h"
-#include "trainer/usage/memory_text.h"
+#include "job/usage/memory_text.h"
 
 namespace lockstep::report::watch {
 

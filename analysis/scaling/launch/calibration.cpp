@@ -12,7 +12,6 @@
 #include "core/system/host_clock.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/recipe/recipe.h"
-#include "trainer/report/progress.h"
 
 namespace lockstep::scaling {
 

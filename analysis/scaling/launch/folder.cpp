@@ -17,9 +17,9 @@
 #include "comm/worlds.h"
 #include "core/system/exit_codes.h"
 #include "core/system/host_clock.h"
+#include "job/files/run_file_names.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/generated_data.h"
-#include "trainer/files/run_file_names.h"
 #include "trainer/metric/target.h"
 
 namespace lockstep::scaling {

@@ -7,7 +7,7 @@
 
 #include "analysis/scaling/launch/forecast.h"
 #include "analysis/scaling/launch/rounds.h"
-#include "trainer/files/run_lock.h"
+#include "job/files/run_lock.h"
 
 namespace lockstep::scaling {
 

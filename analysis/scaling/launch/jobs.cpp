@@ -12,6 +12,7 @@
 #include <regex>
 #include <thread>
 
+#include "analysis/doctor/job_checks.h"
 #include "analysis/scaling/launch/folder.h"
 #include "analysis/scaling/plan.h"
 #include "analysis/scaling/script_study.h"
@@ -111,7 +112,7 @@ slurm::Job study_job(const StudyJobs& request, const Rounds& rounds, const Study
           {study.script ? recipe.with(without_arguments(study.script->command, point.settings))
                         : recipe.with(timing_settings(recipe, rounds.steps)).with(training_settings(point)),
            ""});
-  const slurm::JobFindings found = check_job(slurm);
+  const slurm::JobFindings found = doctor::check_job(slurm);
   for (const std::string& warning : found.warnings)
     if (std::ranges::count(findings.warnings, warning) == 0) findings.warnings.push_back(warning);
   if (findings.failures.empty()) findings.failures = found.failures;

@@ -11,7 +11,7 @@
 #include <vector>
 
 #include "analysis/scaling/launch/rounds.h"
-#include "slurm/submission/checks.h"
+#include "slurm/submission/request.h"
 
 namespace lockstep::scaling {
 

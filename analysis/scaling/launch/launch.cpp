@@ -16,8 +16,8 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "core/system/subprocess.h"
+#include "job/report/run_files.h"
 #include "launch/ranks/launch_command.h"
-#include "trainer/report/run_files.h"
 
 namespace lockstep::scaling {
 

@@ -20,7 +20,6 @@
 #include "core/system/host_clock.h"
 #include "slurm/sweep.h"
 #include "trainer/report/log_lines.h"
-#include "trainer/report/progress.h"
 #include "trainer/setup/effective_settings.h"
 
 namespace lockstep::scaling {

@@ -1,4 +1,4 @@
-"""The structs of include/lockstep/model.h and trainer/external/python.h, and tensors over raw
+"""The structs of include/lockstep/model.h and job/frontend/python.h, and tensors over raw
 addresses.
 
 Each class mirrors the C struct with the corresponding name, whose header documents its fields.

@@ -1,5 +1,5 @@
 """Detects the settings that slow down a run without showing in any phase of a step.
-trainer/bottleneck/remedies.cpp has the messages for them.
+job/bottleneck/remedies.cpp has the messages for them.
 
 The autograd graph shows the precision wherever the user has enabled autocast: under autocast, there
 is a cast between a parameter and its matrix multiplication.

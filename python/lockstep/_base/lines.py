@@ -1,5 +1,5 @@
 """Samples the stacks of the threads that train, to find the user's slow lines
-(trainer/bottleneck/lines.h).
+(job/bottleneck/lines.h).
 
 A thread takes the samples, so the script keeps its signals and timers. It needs the GIL, and gets
 it late if a call holds it. A sample therefore stands for all the time since the one before, and

@@ -1,6 +1,6 @@
 """The names of the files in a run directory. docs/reference/run-files.md describes their contents.
 
-The names that C++ uses too are equal to those in trainer/files/run_file_names.h.
+The names that C++ uses too are equal to those in job/files/run_file_names.h.
 _launch.py also runs this file in a Python that is too old for the package, so it imports nothing.
 """
 

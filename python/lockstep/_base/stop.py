@@ -19,7 +19,7 @@ POLL_EVERY_S = 0.5
 
 
 class StopFile:
-    """A stop request that needs no signal. trainer/files/stop_file.h describes it; only rank 0
+    """A stop request that needs no signal. job/files/stop_file.h describes it; only rank 0
     reads the file."""
 
     def __init__(self, rank: int) -> None:

@@ -1,7 +1,7 @@
 """Finds out which ranks see the same directory, and copies files between those that do not.
 
 A *disk* is one view of the directory, and its *keeper* is the lowest rank that has this view.
-trainer/files/disks.h does the same for `lockstep train`.
+job/files/disks.h does the same for `lockstep train`.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Disks:
     def copy(
         self, transfers: list[Transfer], on_progress: Callable[[int], None] = lambda size: None
     ) -> str:
-        """Collective. Calls copy_files() of trainer/files/file_broadcast.h, and returns the first
+        """Collective. Calls copy_files() of job/files/file_broadcast.h, and returns the first
         failure of any rank, or ""."""
         listing = b"".join(b"%d %b\0" % (each.size, bytes(each.path)) for each in transfers)
         routes = "\n".join(" ".join(map(str, [e.sender, *e.receivers])) for e in transfers)

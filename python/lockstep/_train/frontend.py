@@ -1,5 +1,5 @@
 """Runs the `lockstep` command in this process, and serves its requests
-(trainer/external/python.h)."""
+(job/frontend/python.h)."""
 
 from __future__ import annotations
 

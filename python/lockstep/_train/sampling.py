@@ -15,7 +15,7 @@ from . import own_optimizer
 from .data.loader import Loader
 from .replica import Replica
 
-# These are the values of Activity in trainer/bottleneck/activity.h.
+# These are the values of Activity in job/bottleneck/activity.h.
 DATA, FORWARD, BACKWARD, OPTIMIZER, EVALUATION = 0, 1, 2, 3, 6
 CALLBACKS = {
     Loader.wait.__code__: DATA,

@@ -11,11 +11,11 @@
 #include "analysis/doctor/input.h"
 #include "analysis/doctor/report.h"
 #include "analysis/doctor/time_left.h"
+#include "job/report/run_files.h"
 #include "tests/analysis/doctor/places.h"
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
 #include "tests/support/slow_machine.h"
-#include "trainer/report/run_files.h"
 
 namespace lockstep::doctor::files_test {
 namespace {

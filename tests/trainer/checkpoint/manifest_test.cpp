@@ -8,12 +8,12 @@
 #include <nlohmann/json.hpp>
 
 #include "core/random.h"
+#include "job/files/manifest.h"
 #include "tests/support/refusal.h"
 #include "tests/support/stored_weights.h"
 #include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint.h"
-#include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/state_file.h"
 #include "trainer/weights/weights.h"
 

@@ -8,11 +8,11 @@
 #include <thread>
 
 #include "core/error.h"
+#include "job/files/rescue_token.h"
 #include "tests/support/thread_world.h"
 #include "tests/trainer/checkpoint/outage.h"
 #include "tests/trainer/recorded_run.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/files/rescue_token.h"
 #include "trainer/run/checkpointer.h"
 #include "trainer/setup/parts.h"
 

@@ -1,6 +1,6 @@
 // Two live jobs never write into one run directory, and a dead one keeps nobody out. A claim of another
 // machine is a file that says so; whether its job lives is whether it beats.
-#include "trainer/files/run_lock.h"
+#include "job/files/run_lock.h"
 
 #include <fcntl.h>
 #include <gtest/gtest.h>

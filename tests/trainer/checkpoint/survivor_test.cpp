@@ -12,13 +12,13 @@
 #include <utility>
 
 #include "comm/compress/compressor.h"
+#include "job/files/manifest.h"
 #include "tests/support/stored_weights.h"
 #include "tests/support/thread_world.h"
 #include "tests/trainer/checkpoint/outage.h"
 #include "tests/trainer/recorded_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/checkpoint/manifest.h"
 #include "trainer/run/resume.h"
 #include "trainer/sync/registry.h"
 

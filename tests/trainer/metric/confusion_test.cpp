@@ -6,7 +6,7 @@
 
 #include <array>
 
-#include "trainer/files/png.h"
+#include "trainer/metric/png.h"
 
 namespace lockstep::trainer::confusion_test {
 namespace {

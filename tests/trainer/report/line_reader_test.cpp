@@ -1,5 +1,5 @@
 // The files of a run directory are read in bounded memory, whatever is in their place.
-#include "trainer/files/line_reader.h"
+#include "job/files/line_reader.h"
 
 #include <gtest/gtest.h>
 #include <sys/stat.h>
@@ -9,11 +9,11 @@
 #include <sstream>
 #include <vector>
 
+#include "job/files/line_file.h"
+#include "job/files/run_lock.h"
+#include "job/report/run_files.h"
 #include "tests/support/scratch_directory.h"
-#include "trainer/files/line_file.h"
-#include "trainer/files/run_lock.h"
 #include "trainer/report/goodput.h"
-#include "trainer/report/run_files.h"
 
 namespace lockstep::trainer::line_reader_test {
 namespace {

@@ -7,10 +7,11 @@
 #include <limits>
 #include <nlohmann/json.hpp>
 
+#include "job/files/run_lock.h"
+#include "job/report/run_files.h"
 #include "tests/support/refusal.h"
 #include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
-#include "trainer/files/run_lock.h"
 #include "trainer/report/progress.h"
 #include "trainer/report/run_log.h"
 

@@ -13,6 +13,7 @@
 #include <thread>
 
 #include "core/error.h"
+#include "job/report/run_files.h"
 #include "tests/support/thread_world.h"
 #include "tests/support/tiny_run.h"
 #include "tests/trainer/saved_runs.h"

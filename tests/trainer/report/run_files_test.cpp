@@ -1,5 +1,5 @@
 // The reader of a run directory returns what the writer stored, and tolerates older and damaged files.
-#include "trainer/report/run_files.h"
+#include "job/report/run_files.h"
 
 #include <gtest/gtest.h>
 
@@ -7,6 +7,7 @@
 #include <fstream>
 
 #include "tests/support/scratch_directory.h"
+#include "trainer/report/run_log.h"
 
 namespace lockstep::trainer::run_files_test {
 namespace {

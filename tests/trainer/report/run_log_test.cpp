@@ -11,6 +11,7 @@
 #include <nlohmann/json.hpp>
 
 #include "core/error.h"
+#include "job/report/run_files.h"
 #include "tests/support/tiny_run.h"
 #include "tests/support/virtual_clock.h"
 #include "trainer/report/progress.h"

@@ -8,9 +8,9 @@
 #include <iterator>
 #include <nlohmann/json.hpp>
 
+#include "job/report/tensorboard.h"
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
-#include "trainer/report/tensorboard.h"
 
 namespace lockstep::trainer::sinks_test {
 namespace {

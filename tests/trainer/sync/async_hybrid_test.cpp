@@ -9,6 +9,7 @@
 #include <numeric>
 #include <regex>
 
+#include "job/files/manifest.h"
 #include "tests/models/needs_cpu_backend.h"
 #include "tests/support/plain_workload.h"
 #include "tests/support/thread_world.h"
@@ -16,7 +17,6 @@
 #include "tests/trainer/recorded_run.h"
 #include "tests/trainer/sync/rule_runs.h"
 #include "trainer/checkpoint/checkpoint.h"
-#include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/state_file.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/replay.h"

@@ -5,9 +5,9 @@
 #include <algorithm>
 #include <cmath>
 
+#include "job/files/manifest.h"
 #include "tests/support/stored_weights.h"
 #include "trainer/checkpoint/checkpoint.h"
-#include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/state_file.h"
 
 namespace lockstep::trainer {

@@ -6,12 +6,12 @@
 #include <string>
 #include <vector>
 
+#include "job/files/manifest.h"
 #include "tests/support/stored_weights.h"
 #include "tests/trainer/recorded_run.h"
 #include "tests/trainer/sync/rule_bench.h"
 #include "tests/trainer/sync/rule_runs.h"
 #include "trainer/checkpoint/checkpoint.h"
-#include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/state_file.h"
 #include "trainer/run/step_engine.h"
 #include "trainer/setup/synchronisation.h"

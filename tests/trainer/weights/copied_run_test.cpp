@@ -6,11 +6,11 @@
 #include <filesystem>
 #include <fstream>
 
+#include "job/files/run_lock.h"
 #include "tests/support/refusal.h"
 #include "tests/support/stored_weights.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
-#include "trainer/files/run_lock.h"
 #include "trainer/weights/weights.h"
 
 namespace lockstep::trainer::copied_run_test {

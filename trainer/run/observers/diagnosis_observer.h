@@ -1,4 +1,4 @@
-// The diagnosis of `lockstep train` (trainer/bottleneck/monitor.h), and its status.json.
+// The diagnosis of `lockstep train` (job/bottleneck/monitor.h), and its status.json.
 #pragma once
 
 #include <memory>

@@ -12,7 +12,7 @@
 #include "core/excerpt.h"
 #include "core/json_text.h"
 #include "core/system/log.h"
-#include "trainer/files/run_file_names.h"
+#include "job/files/run_file_names.h"
 
 namespace lockstep::trainer {
 

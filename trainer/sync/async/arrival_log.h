@@ -6,8 +6,8 @@
 #include <string>
 #include <vector>
 
-#include "trainer/files/line_file.h"
-#include "trainer/files/line_reader.h"
+#include "job/files/line_file.h"
+#include "job/files/line_reader.h"
 #include "trainer/sync/async/protocol.h"
 
 namespace lockstep::trainer {

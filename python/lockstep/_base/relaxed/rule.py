@@ -14,7 +14,7 @@ GROUPS = "sync.hybrid.groups"
 
 
 class Rule(NamedTuple):
-    """A synchronisation rule, as launch/script/loop_rule.cpp has checked it."""
+    """A synchronisation rule, as cli/loop_rule.cpp has checked it."""
 
     name: str
     period: int

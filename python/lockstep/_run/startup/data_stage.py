@@ -1,4 +1,4 @@
-"""`--stage`: copies a directory or a file to each node, with trainer/files/file_broadcast.cpp.
+"""`--stage`: copies a directory or a file to each node, with job/files/file_broadcast.cpp.
 
 The script gets a path through a symbolic link, which is the same on all nodes and in all launches
 of a run, because it may send that path to other ranks or save it. On a node without a copy, the

@@ -1,5 +1,5 @@
 """Connects a script with the monitor of its memory and disk space in liblockstep
-(trainer/usage/usage_monitor.h)."""
+(job/usage/usage_monitor.h)."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from ..distributed import nccl_sockets, sharding
 from ..distributed.context import Context
 from ..distributed.groups import ranks_per_node
 
-WORTHWHILE_SHARE = 0.1  # of the run time, as in trainer/bottleneck/rule.h
+WORTHWHILE_SHARE = 0.1  # of the run time, as in job/bottleneck/rule.h
 AUTO = "--set compress.name=auto compresses if that is faster"
 MILD = ("none", "bf16", "fp16", "int8")  # `auto` can send less than these
 

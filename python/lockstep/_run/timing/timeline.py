@@ -27,7 +27,7 @@ from ..isolation import FAULTS
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-# The activities match Activity in trainer/bottleneck/activity.h, whose WAIT includes OWN_WAIT.
+# The activities match Activity in job/bottleneck/activity.h, whose WAIT includes OWN_WAIT.
 # OWN_WAIT is the wait for the script's own collectives, outside passes and updates.
 ACTIVITIES = range(10)
 DATA, FORWARD, BACKWARD, OPTIMIZER, OTHER, GARBAGE, EVALUATION, CHECKPOINT, WAIT, OWN_WAIT = (
