@@ -115,8 +115,9 @@ StoreRole store_role(const cxxopts::ParseResult& words, const launch::RunArgumen
     throw Error(Fault::config, "torchrun has already started the ranks",
                 "pass -n, --nproc-per-node and --nnodes only to torchrun, or omit torchrun");
   if (given.has_several_nodes()) return StoreRole::agent;
-  if (launcher == TorchLauncher::none || (launcher == TorchLauncher::platform && given.nnodes))
-    return StoreRole::none;
+  // An explicit --nnodes 1 overrides the variables that a platform has set.
+  const bool overrides_platform = launcher == TorchLauncher::platform && given.nnodes;
+  if (launcher == TorchLauncher::none || overrides_platform) return StoreRole::none;
   if (starts_ranks) {
     std::fprintf(
         stderr,

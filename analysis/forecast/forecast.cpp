@@ -105,7 +105,8 @@ std::vector<std::string> batch_notes(const StepLoad& load, const std::vector<For
   std::vector<std::string> notes;
   int last = 0;
   for (const ForecastRow& row : rows) {
-    if (!row.level.empty() && (&row == rows.data() || (&row - 1)->level != row.level))
+    const bool changes_level = &row == rows.data() || (&row - 1)->level != row.level;
+    if (!row.level.empty() && changes_level)
       notes.push_back(
           fmt::format("From {} ranks on, compress.name=auto is simulated as {}.", row.ranks, row.level));
     const bool trains =

@@ -45,10 +45,11 @@ std::string speedup_range_text(const Predicted& point, double divisor, int digit
 /// The largest size of the variant that is fastest there, or else of the first one.
 const Predicted* last_predicted(const StudyForecast& outlook, Mode mode, bool fastest = false) {
   const Predicted* last = nullptr;
-  for (const Predicted& point : outlook.points)
-    if (point.mode == mode && (last == nullptr || point.ranks > last->ranks ||
-                               (fastest && point.ranks == last->ranks && point.step_ms < last->step_ms)))
-      last = &point;
+  for (const Predicted& point : outlook.points) {
+    const bool is_larger = last == nullptr || point.ranks > last->ranks;
+    const bool is_faster = last != nullptr && point.ranks == last->ranks && point.step_ms < last->step_ms;
+    if (point.mode == mode && (is_larger || (fastest && is_faster))) last = &point;
+  }
   return last;
 }
 

@@ -230,6 +230,8 @@ std::string target_bytes_chart(const Study& study, const std::vector<Row>& rows,
 
 /// The calibrated link over the size of a message, and each variant's largest size at its bytes per step.
 std::string bandwidth_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
+  constexpr double kBytesPerMb = 1e6, kMbitPerByte = 8e-6;
+  constexpr double kSmallestBytes = 1e3;  // smaller messages measure only the latency
   report::LineChart chart{.title = "Bus bandwidth",
                           .x_label = "MB per message, or per step of a training",
                           .y_label = "Mbit/s",
@@ -238,13 +240,16 @@ std::string bandwidth_chart(const Study& study, const std::vector<Row>& rows, co
   const bench::NetworkTimes& network = study.network;
   chart.lines.push_back({network.across.swaps.empty() ? "link within a node" : "link between nodes", {}});
   for (const auto& [bytes, seconds] : (network.across.swaps.empty() ? network.inside : network.across).swaps)
-    if (bytes >= 1e3) chart.lines[0].marks.push_back({bytes / 1e6, {8e-6 * bytes / seconds}});
-  for (const Row& row : rows)
-    if (row.busbw > 0 && row.wire_bytes > 0 && row.curve->mode == rows.front().curve->mode &&
-        (&row == &rows.back() || (&row + 1)->reference))
+    if (bytes >= kSmallestBytes)
+      chart.lines[0].marks.push_back({bytes / kBytesPerMb, {kMbitPerByte * bytes / seconds}});
+  for (const Row& row : rows) {
+    const bool has_traffic = row.busbw > 0 && row.wire_bytes > 0;
+    const bool is_largest = &row == &rows.back() || (&row + 1)->reference;  // a reference begins a variant
+    if (has_traffic && is_largest && row.curve->mode == rows.front().curve->mode)
       chart.lines.push_back({ranks_text(row.point->ranks) + " " + choice_name(row.curve->settings) +
                                  (row.busbw_is_least ? " (at least)" : ""),
-                             {{row.wire_bytes / 1e6, {8e-6 * row.busbw}}}});
+                             {{row.wire_bytes / kBytesPerMb, {kMbitPerByte * row.busbw}}}});
+  }
   std::erase_if(chart.lines, [](const report::Line& line) { return line.marks.empty(); });
   return power_chart(chart);
 }

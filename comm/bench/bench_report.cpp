@@ -29,8 +29,10 @@ std::string bench_table(const World& world, const std::vector<AllreduceRow>& row
   const bool beside = !rows.empty() && best_of(rows, rows.front().bytes, kCopy) > 0;
   const std::string more = beside ? fmt::format(" {:>7} {:>7}", "x mpi", "of copy") : "";
   // Slow links are sold in bits per second. The last size is the largest.
+  constexpr std::int64_t kBandwidthBoundBytes = 1 << 16;  // smaller messages mostly measure the latency
+  constexpr double kSlowBytesPerS = 1e8;                  // about Gigabit Ethernet
   const bool is_slow = std::ranges::any_of(rows, [&](const AllreduceRow& row) {
-    return row.bytes == rows.back().bytes && row.bytes >= 1 << 16 && row.algbw < 1e8;
+    return row.bytes == rows.back().bytes && row.bytes >= kBandwidthBoundBytes && row.algbw < kSlowBytesPerS;
   });
   const char* const unit = is_slow ? "(Mbit/s)" : "(GB/s)";
   const double scale = is_slow ? 8e-6 : 1e-9;

@@ -22,6 +22,10 @@ constexpr std::int64_t kRestSteps = 400;
 constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.01;
 /// A part of the exchange takes up to three rounds, so it should last several times as long.
 constexpr double kLatenciesPerPart = 8, kMostParts = 1 << 20;
+/// A probe that transfers for under a quarter of the intended time is repeated with more values. The growth
+/// is limited, because it is extrapolated from that unreliable time.
+constexpr double kShortProbeShare = 0.25, kMostProbeGrowth = 16;
+constexpr double kEpsilon = 1e-9;  ///< keeps divisors positive
 
 template <class Value>
 double median_of(const std::deque<StepTime>& steps, std::int64_t last, Value value) {
@@ -36,7 +40,7 @@ double probe_s(const LinkProbe& last, double step_s) {
   return std::max({kMargin * step_s, kShortestProbe_s, 2 * last.latency_s});
 }
 double probed_transfer_s(const LinkProbe& probe) {
-  return std::max(probe.bulk_s - probe.latency_s, 1e-9) / probe.share;
+  return std::max(probe.bulk_s - probe.latency_s, kEpsilon) / probe.share;
 }
 
 /// Returns the finest level that waits for less than `share` of its step, or is about the fastest.
@@ -55,11 +59,12 @@ void AutoChoice::add(const StepTime& step) {
   ++count_, ++at_level_;
   wait_s_ = median_of(steps_, std::min(at_level_, kWindow), [](const StepTime& each) { return each.wait_s; });
   compute_s_ = median_of(steps_, 2 * kWindow,
-                         [](const StepTime& each) { return std::max(each.step_s - each.wait_s, 1e-9); });
+                         [](const StepTime& each) { return std::max(each.step_s - each.wait_s, kEpsilon); });
   debt_s_ = std::max(debt_s_ - kProbeShare * step_s(), 0.0);
 }
 
 void AutoChoice::add(LinkProbe probe) {
+  // A probe sends the bulk and the half twice each, and pays about three more latencies.
   debt_s_ += 2 * probe.bulk_s + 2 * probe.half_s + 3 * probe.latency_s;
   // Above a size threshold, a library switches to an algorithm with more rounds, at most those of a ring. The
   // threshold is in one half of the probe's size range, so the other half gives the bandwidth.
@@ -70,7 +75,8 @@ void AutoChoice::add(LinkProbe probe) {
   probe.latency_s = 2 * probe.half_s - probe.bulk_s;
   probe_ = probe;
   probing_until_ = 0;
-  is_probe_short_ = !probe.is_largest && probe.bulk_s - probe.latency_s < probe_s(probe, step_s()) / 4;
+  is_probe_short_ =
+      !probe.is_largest && probe.bulk_s - probe.latency_s < kShortProbeShare * probe_s(probe, step_s());
   has_new_probe_ = !is_probe_short_;
   if (has_new_probe_) transfer_s_ = probed_transfer_s(probe);
 }
@@ -78,9 +84,9 @@ void AutoChoice::add(LinkProbe probe) {
 /// Returns the time of the uncompressed transfers if they were the only cause of the wait.
 double AutoChoice::most_transfer_s(const LevelCost& own) const {
   const auto explained_s = [](const StepTime& each) {
-    return std::min(each.wait_s + each.hidden_s, each.wait_s / std::max(each.last_share, 1e-9));
+    return std::min(each.wait_s + each.hidden_s, each.wait_s / std::max(each.last_share, kEpsilon));
   };
-  return std::max(median_of(steps_, std::min(at_level_, kWindow), explained_s), 1e-9) / own.share;
+  return std::max(median_of(steps_, std::min(at_level_, kWindow), explained_s), kEpsilon) / own.share;
 }
 
 double AutoChoice::link_wait_s(const LevelCost& level, double transfer_s) const {
@@ -141,7 +147,8 @@ AutoDecision AutoChoice::move_to(std::size_t level, const LevelCost& cost, const
 double AutoChoice::next_probe(const LevelCost& own, bool wants_move) {
   if (count_ < probing_until_ || (level_ == 0 && wait_s_ < kMargin * step_s())) return 0;
   const double duration_s = probe_s(probe_, step_s());
-  if (is_probe_short_) return std::min(duration_s / probed_transfer_s(probe_), 16 * probe_.share);
+  if (is_probe_short_)
+    return std::min(duration_s / probed_transfer_s(probe_), kMostProbeGrowth * probe_.share);
   is_probe_early_ = debt_s_ > 0;
   return is_probe_early_ && (is_refuted_ || !wants_move) ? 0 : duration_s / most_transfer_s(own);
 }

@@ -39,11 +39,12 @@ std::set<in_addr_t> connected_addresses(const fs::path& process) {
   for (std::string line; std::getline(table, line);) {
     std::istringstream words(line);
     const std::vector<std::string> fields(std::istream_iterator<std::string>(words), {});
-    // See proc_net(5): the two ends are ADDRESS:PORT, and the state 01 is "established".
-    if (fields.size() < 10 || fields[3] != "01" || !descriptors.contains("socket:[" + fields[9] + "]"))
-      continue;
-    const unsigned long local = std::stoul(fields[1], nullptr, 16);
-    if (local != std::stoul(fields[2], nullptr, 16)) addresses.insert(static_cast<in_addr_t>(local));
+    // The columns of proc_net(5). The two ends are ADDRESS:PORT in hexadecimal.
+    constexpr std::size_t kLocal = 1, kRemote = 2, kState = 3, kInode = 9;
+    const bool is_established = fields.size() > kInode && fields[kState] == "01";
+    if (!is_established || !descriptors.contains("socket:[" + fields[kInode] + "]")) continue;
+    const unsigned long local = std::stoul(fields[kLocal], nullptr, 16);
+    if (local != std::stoul(fields[kRemote], nullptr, 16)) addresses.insert(static_cast<in_addr_t>(local));
   }
   return addresses;
 }

@@ -106,8 +106,10 @@ bool has_several_hosts(const Variables& variable) {
 
 TorchLauncher read_torch_launcher(const Variables& variable) {
   const auto is_set = [&](const char* name) { return !text(variable, name).empty(); };
-  if (!is_set("RANK") || !is_set("WORLD_SIZE") || !is_set("MASTER_ADDR") || is_set("LOCKSTEP_RUN_DIR"))
-    return TorchLauncher::none;
+  const bool has_torch_variables = is_set("RANK") && is_set("WORLD_SIZE") && is_set("MASTER_ADDR");
+  const bool are_inherited =
+      is_set("LOCKSTEP_RUN_DIR");  // from a rank of `lockstep run`, which sets them too
+  if (!has_torch_variables || are_inherited) return TorchLauncher::none;
   if (is_set("TORCHELASTIC_RUN_ID")) return TorchLauncher::torchrun;
   const bool is_alone =
       text(variable, "WORLD_SIZE") == "1" || read_launch(variable).launcher != Launcher::none;

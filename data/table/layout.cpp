@@ -81,9 +81,12 @@ struct Sight {
              return cell.find(',') == std::string::npos || (!cell.ends_with(',') && number_in(cell, ','));
            });
   }
-  /// Better explains the file. `by_name`: a row that holds all wanted names tells.
+  /// Returns whether this delimiter explains the file better. With `by_name`, a header with all wanted names
+  /// counts.
   [[nodiscard]] bool beats(const Sight& other, bool by_name) const {
-    if (delimiter == ' ' && other.width > 1 && !(by_name && has_full_header()))
+    // Spaces also separate words. Without a header as proof, they only replace commas that are decimal.
+    const bool is_proven = by_name && has_full_header();
+    if (delimiter == ' ' && other.width > 1 && !is_proven)
       return !by_name && other.delimiter == ',' && share >= other.share && has_decimal_commas();
     if (by_name && (named > 0) != (other.named > 0)) return named > 0;
     if ((width > 1) != (other.width > 1)) return width > 1;
@@ -98,10 +101,10 @@ void find_named_row(Sight& sight, const std::vector<std::string>& wanted) {
     if (is_blank(row) || (i < sight.comments && row.size() != sight.width)) continue;
     // "# 3 kind integer" describes a column, and does not name three.
     const bool is_description = i < sight.comments && sight.delimiter == ' ' && is_value(row.front());
-    if (!is_description && (sight.named == 0 || std::ranges::none_of(row, is_value)) &&
-        holds_all(row, wanted))
-      sight.named = i + 1;
-    if (i >= sight.comments && sight.named > 0 && (sight.delimiter != ' ' || sight.has_full_header())) return;
+    const bool may_be_header = !is_description && (sight.named == 0 || std::ranges::none_of(row, is_value));
+    if (may_be_header && holds_all(row, wanted)) sight.named = i + 1;
+    const bool may_be_title = sight.delimiter == ' ' && !sight.has_full_header();
+    if (i >= sight.comments && sight.named > 0 && !may_be_title) return;
   }
 }
 
@@ -132,8 +135,8 @@ Sight look(const std::string& path, const std::string& encoding, char delimiter,
     const bool is_ordinary =
         row.size() == sight.width && row.front().size() > 1 && row.front()[1] != '#' && row.front()[1] != ' ';
     if (!is_ordinary && !is_blank(row)) sight.comments = i + 1;
-    if (delimiter == ' ' && row.size() > sight.width && (row.front().ends_with('#') || row.front() == "%"))
-      row.erase(row.begin());
+    const bool has_extra_cell = delimiter == ' ' && row.size() > sight.width;  // the mark in "# x y"
+    if (has_extra_cell && (row.front().ends_with('#') || row.front() == "%")) row.erase(row.begin());
   }
   find_named_row(sight, wanted);
   return sight;
@@ -157,11 +160,13 @@ Sight find_sight(const std::string& path, const TableFormat& form, const std::ve
   std::optional<Sight> best;
   std::optional<Error> failure;
   for (const auto& [name, delimiter] : kDelimiters) {
-    if (delimiter == ' ' && (form.may_have_one_column || (best && by_name && best->has_full_header())))
-      continue;
+    const bool has_header = best && by_name && best->has_full_header();
+    if (delimiter == ' ' && (form.may_have_one_column || has_header)) continue;
     try {
       Sight sight = look(path, form.encoding, delimiter, wanted);
-      if (delimiter == ' ' && failure && sight.share < 1 && !sight.has_full_header()) continue;
+      // Spaces that fit poorly must not hide the error of another delimiter.
+      const bool fits_poorly = sight.share < 1 && !sight.has_full_header();
+      if (delimiter == ' ' && failure && fits_poorly) continue;
       if (!best || sight.beats(*best, by_name)) best = std::move(sight);
     } catch (const Error& error) {  // quotes that only another delimiter explains
       if (delimiter != ' ' || !failure) failure = error;
@@ -204,9 +209,9 @@ std::size_t find_header(const std::string& path, const TableFormat& form, const 
   const bool counted = count_columns(wanted, sight.width);
   if (form.header == "no") return 0;
   if (sight.named > 0 && (!counted || form.header == "yes")) return sight.named;
-  if (!counted && sight.comments > 0 && std::ranges::any_of(sight.rows[first], is_value) &&
-      sight.rows[sight.comments - 1].size() == sight.width)
-    return sight.comments;
+  const bool last_comment_fits = sight.comments > 0 && sight.rows[sight.comments - 1].size() == sight.width;
+  const bool starts_with_data = std::ranges::any_of(sight.rows[first], is_value);
+  if (!counted && last_comment_fits && starts_with_data) return sight.comments;
   if (form.header == "yes" || !counted) return first + 1;
   return first_row_names(path, sight, first) ? first + 1 : 0;
 }

@@ -194,7 +194,8 @@ class TablePlan {
     if (decimal(place) == '\0') return;
     const auto& extremes = numbers(place, decimal(place)).extremes;
     const std::vector<std::pair<double, std::int64_t>> all(extremes.begin(), extremes.end());
-    const double factor = survey_.columns[place].texts.size() > kMostCountedClasses ? 0.5 : 3;
+    const bool has_many_values = survey_.columns[place].texts.size() > kMostCountedClasses;
+    const double factor = has_many_values ? 0.5 : 3;  // few distinct values have wide gaps by nature
     for (std::size_t low = 0; 2 * low < all.size(); ++low)
       for (std::size_t high = std::max(low + 1, all.size() / 2); high < all.size(); ++high) {
         const auto is_gap = [&](std::size_t at) {

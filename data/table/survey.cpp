@@ -121,7 +121,8 @@ char TableSurvey::decimal_of(std::size_t column, char expected) const {
   const auto marks = std::ranges::count_if(
       cells.texts, [](const std::string& text) { return !number_in(text, '.') && !number_in(text, ','); });
   const bool has_marks = marks <= kMostMarks && std::ssize(cells.texts) - marks >= kFewestNumbers;
-  if ((nearer.count * 2 < cells.cells && !has_marks) || cells.cells == 0) return '\0';
+  const bool is_mostly_text = nearer.count * 2 < cells.cells && !has_marks;
+  if (is_mostly_text || cells.cells == 0) return '\0';
   throw Error(
       Fault::data,
       fmt::format(

@@ -21,22 +21,26 @@ std::int64_t bytes_of_file(const fs::path& path) {
 
 Disks find_disks(const fs::path& directory, comm::Control& control) {
   Disks disks;
-  bool is_known = control.size() == 1;
-  for (int first = is_known ? control.size() : 0; first < control.size();) {
+  if (control.size() == 1) return disks;
+  // In each round, the lowest rank whose disk is unknown writes a marker. Those that see it share its disk.
+  bool is_known = false;
+  for (int writer = 0; writer < control.size();) {
     // The name is new, so no network file system remembers that it was missing.
     const fs::path marker =
-        directory / control.broadcast(".disk-" + std::to_string(std::random_device()()), first);
-    const bool leads = control.rank() == first;
+        directory / control.broadcast(".disk-" + std::to_string(std::random_device()()), writer);
+    const bool writes = control.rank() == writer;
     std::error_code ignored;
-    if (leads) fs::create_directories(directory, ignored);
-    const bool has_failed = control.any(leads && !std::ofstream(marker));  // later writes report the cause
+    if (writes) fs::create_directories(directory, ignored);
+    // If the marker cannot be written, the disk counts as shared, and later writes report the cause.
+    const bool has_failed = control.any(writes && !std::ofstream(marker));
     if (!is_known && (has_failed || fs::exists(marker, ignored))) {
       is_known = true;
-      disks = {.is_remote = first > 0, .leads_remote = first > 0 && leads};
+      disks = {.is_remote = writer > 0, .leads_remote = writer > 0 && writes};
     }
-    disks.are_separate = first > 0;
-    first = -static_cast<int>(control.maximum(is_known ? -control.size() : -control.rank()));
-    if (leads) fs::remove(marker, ignored);
+    disks.are_separate = writer > 0;
+    const int candidate = is_known ? control.size() : control.rank();
+    writer = -static_cast<int>(control.maximum(-candidate));  // the minimum over all ranks
+    if (writes) fs::remove(marker, ignored);
   }
   return disks;
 }

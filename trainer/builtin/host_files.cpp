@@ -150,21 +150,24 @@ Texts record_of(const Holdings& all) {
 /// Throws if a file of the `earlier` record has gone or changed. Returns a note if other ranks read it now.
 std::string change_since(const Texts& earlier, const Holdings& all, const std::string& key) {
   std::string note;
-  for (std::size_t i = 0; i + 3 < earlier.size(); i += 4) {
-    const auto found = all.files.find(earlier[i]);
+  constexpr std::size_t kFieldsPerFile = 4;
+  for (std::size_t i = 0; i + kFieldsPerFile <= earlier.size(); i += kFieldsPerFile) {
+    const std::string &path = earlier[i], &fingerprint = earlier[i + 1], &ranks = earlier[i + 2],
+                      &host_name = earlier[i + 3];
+    const auto found = all.files.find(path);
     const bool is_gone = found == all.files.end();
-    if (is_gone || found->second.fingerprint != earlier[i + 1])
+    if (is_gone || found->second.fingerprint != fingerprint)
       throw Error(Fault::data,
-                  fmt::format("the shard '{}', which this run read on {}, {}", earlier[i], earlier[i + 3],
+                  fmt::format("the shard '{}', which this run read on {}, {}", path, host_name,
                               is_gone ? "is on none of the hosts" : "has changed"),
                   "restore the file or its host; to resume with other data, list the files in " + key);
     const std::size_t host = found->second.holders[0];
     if (const std::string now = fmt::format("{}", fmt::join(all.ranks[host], ","));
-        note.empty() && now != earlier[i + 2])
+        note.empty() && now != ranks)
       note = fmt::format(
           "the hosts have changed, so the current epoch may repeat or skip samples: '{}' was read by rank(s) "
           "{}, and now by rank(s) {}",
-          earlier[i], earlier[i + 2], now);
+          path, ranks, now);
   }
   return note;
 }

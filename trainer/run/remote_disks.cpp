@@ -10,17 +10,21 @@
 
 namespace lockstep::trainer {
 
-/// A remote disk gets the records that its ranks read before they connect, such as the config. They are
-/// written from that host's own files, and never into another run.
+/// Collective. Creates the run directory on each remote disk, with the config that its ranks read before
+/// they connect. A directory that already holds a run is left unchanged.
 void RunContext::prepare_disks() {
   const std::string& directory = options.run_directory;
-  if (!disks.are_separate && !saved.checkpoint) disks = find_disks(directory, control);
+  // The constructor has probed the disks of a resumed run. Those of a new run are still unknown.
+  const bool are_disks_known = disks.are_separate || saved.checkpoint;
+  if (!are_disks_known) disks = find_disks(directory, control);
   if (!disks.are_separate) return;
   note("the ranks do not share the run directory: its checkpoints are stored on " + this_host());
   control.run_on_all([&] {
     if (!disks.leads_remote) return;
     const std::int64_t step = newest_step(checkpoints_of(directory)).value_or(0);
-    if (options.resume && step > (saved.checkpoint ? saved.checkpoint->step : 0))
+    const std::int64_t first_hosts_step = saved.checkpoint ? saved.checkpoint->step : 0;
+    // Resuming from the older checkpoint would silently repeat the steps that only this host has.
+    if (options.resume && step > first_hosts_step)
       throw Error(Fault::checkpoint,
                   "this host has step " + std::to_string(step) + " in '" + directory +
                       "', but the first host has not",

@@ -14,21 +14,25 @@ namespace {
 constexpr std::int64_t kHashedBytes = 64 << 20;  ///< of all files; about 0.3 s if they are compressed
 constexpr std::int64_t kHashedFiles = 1024;      ///< the others are compared by their size
 constexpr std::int64_t kHashedPlaces = 16;       ///< in a large dataset
+/// A dataset whose smallest read, a chunk or a row, exceeds this would delay the start, and is not hashed.
+constexpr std::int64_t kLargestRead = 4 * kHashedBytes;
 
-/// Hashes about `budget` bytes of a dataset.
+/// Hashes about `budget` bytes of a dataset: all rows if they fit, and otherwise evenly spaced runs of rows.
 std::string rows_hash(const Hdf5Array& array, std::int64_t budget) {
   const Hdf5Storage& storage = array.storage();
   std::string text = storage.type + storage.shape.text();
   for (const std::string& member : array.members()) text += rows_hash(array.member(member), budget / 4);
-  if (storage.shape.count() == 0 || (!storage.dtype && storage.type != "string")) return text;
+  const bool is_readable = storage.dtype || storage.type == "string";
+  if (storage.shape.count() == 0 || !is_readable) return text;
   const std::int64_t rows = storage.shape.rank() > 0 ? storage.shape[0] : 1,
                      each = storage.shape.count() / rows;
   const auto element = static_cast<std::int64_t>(size_of(storage.dtype.value_or(Dtype::i64)));
   const std::int64_t least_read = element * std::max(each, storage.chunk.count());
+  if (least_read > kLargestRead) return text;
   const bool whole = rows * each * element <= budget;
   const std::int64_t places = whole ? 1 : std::clamp<std::int64_t>(budget / least_read, 1, kHashedPlaces);
   const std::int64_t count = whole ? rows : std::max<std::int64_t>(1, budget / places / each / element / 4);
-  for (std::int64_t place = 0; place < places && least_read <= 4 * kHashedBytes; ++place) {
+  for (std::int64_t place = 0; place < places; ++place) {
     const std::int64_t first = (rows - count) * place / std::max<std::int64_t>(1, places - 1);
     std::string values(static_cast<std::size_t>(count * each * element), '\0');
     if (storage.dtype) array.read_rows(first, count, {values.data(), count * each, *storage.dtype});
