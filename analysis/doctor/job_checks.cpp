@@ -28,7 +28,7 @@
 namespace lockstep::doctor {
 namespace {
 
-using slurm::Allocation, slurm::Job, slurm::JobFindings, slurm::RequestedRun, slurm::SlurmRequest;
+using slurm::Allocation, slurm::JobFindings, slurm::RequestedRun, slurm::SlurmRequest;
 using slurm::threads_key, slurm::threads_unset;
 
 bool build_supports(const std::string& device) {
@@ -47,7 +47,7 @@ bool sums_in_fixed_order(const trainer::BatchSize& batch, int ranks) {
 
 class JobChecker {
  public:
-  explicit JobChecker(const Job& job) : allocation_(allocation_of(job)) {
+  explicit JobChecker(const slurm::Job& job) : allocation_(allocation_of(job)) {
     findings_.fewer_nodes = job.fewer_nodes;
   }
 
@@ -61,7 +61,7 @@ class JobChecker {
     if (!run.directory.empty()) compare_ranks(run.directory);
   }
   /// A script brings its own model, data and GPU support, so this build of Lockstep does not matter.
-  void check_script(const Job& job) {
+  void check_script(const slurm::Job& job) {
     const std::string& file = job.script.front();
     std::error_code unknown;
     if (file != "-m" && !std::filesystem::exists(std::filesystem::path(job.folder) / file, unknown)) {
@@ -91,7 +91,7 @@ class JobChecker {
     if (!job.run_directory.empty()) compare_ranks(job.run_directory);
   }
   /// Slurm ends a job without any output when it cannot open the log.
-  void check_log(const Job& job, const std::string& option) {
+  void check_log(const slurm::Job& job, const std::string& option) {
     const std::filesystem::path directory = std::filesystem::path(effective_value(job, option)).parent_path();
     if (directory.empty() || directory.string().find('%') != std::string::npos) return;
     std::error_code unknown;
@@ -99,7 +99,7 @@ class JobChecker {
       warn("the directory '" + directory.string() + "' of --" + option +
            " does not exist: create it before the job starts");
   }
-  void check_gpu_binding(const Job& job) {
+  void check_gpu_binding(const slurm::Job& job) {
     for (const std::string option : {"gpus-per-task", "tres-per-task", "gpu-bind", "tres-bind"}) {
       const std::string value = effective_value(job, option);
       const bool of_gpus =
@@ -116,7 +116,7 @@ class JobChecker {
              "choose one from `srun --mpi=list`");
   }
   void check_container(const SlurmRequest& request) {
-    const Job& job = request.job;
+    const slurm::Job& job = request.job;
     if (!job.has_container()) {
       if (!job.mounts.empty())
         reject(Fault::config, "slurm.mounts needs a container",

@@ -1,4 +1,4 @@
-"""A character-level GPT for torchrun, with DDP or FSDP2. It knows nothing of Lockstep.
+"""A character-level GPT for torchrun, in several styles of training. It knows nothing of Lockstep.
 
 Rank 0 prints one line of JSON: the validation loss, the mean step time, and the bytes per step on
 the network interface of its host, in both directions together. The line also has the seconds of
@@ -12,6 +12,7 @@ import json
 import math
 import time
 from pathlib import Path
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -21,6 +22,7 @@ from torch import nn
 CONTEXT, HEADS, LORA_RANK = 32, 4, 4
 VALIDATION_SAMPLES = 128
 UNTIMED_STEPS = 8  # a whole period of across_sites
+METHODS = "ddp", "own", "redundancy", "fsdp1", "fsdp", "lora"
 
 
 class Adapted(nn.Module):
@@ -87,9 +89,20 @@ def link_bytes() -> int:
 
 
 def distribute(model: Gpt, method: str) -> nn.Module:
-    """Returns the model under DDP, or under FSDP2 with bf16 weights and fp32 gradients."""
-    if method == "ddp":
-        return nn.parallel.DistributedDataParallel(model)
+    """Returns the model in its wrapper. FSDP2 has bf16 weights and fp32 gradients."""
+    if method == "own":
+        return model
+    if method in ("ddp", "redundancy"):
+        return nn.parallel.DistributedDataParallel(model if method == "ddp" else model.bfloat16())
+    if method == "fsdp1":
+        from torch.distributed.fsdp import FullyShardedDataParallel, MixedPrecision, wrap
+
+        return FullyShardedDataParallel(
+            model,
+            device_id=torch.device("cpu"),
+            mixed_precision=MixedPrecision(torch.bfloat16, torch.bfloat16),
+            auto_wrap_policy=wrap.ModuleWrapPolicy({Block}),
+        )
     from torch.distributed.device_mesh import init_device_mesh
     from torch.distributed.fsdp import MixedPrecisionPolicy, fully_shard
 
@@ -103,6 +116,28 @@ def distribute(model: Gpt, method: str) -> nn.Module:
     for layer in *model.blocks, model:
         fully_shard(layer, mesh=mesh, mp_policy=policy)
     return model
+
+
+def optimizer_of(model: nn.Module, args: argparse.Namespace) -> torch.optim.Optimizer:
+    trained = [each for each in model.parameters() if each.requires_grad]
+    if args.method != "redundancy":
+        return torch.optim.AdamW(trained, fused=args.fused)
+    from torch.distributed.optim import ZeroRedundancyOptimizer
+
+    return ZeroRedundancyOptimizer(trained, torch.optim.AdamW, fused=args.fused)
+
+
+def finish_gradients(model: Any, method: str) -> None:
+    """Collective. Averages the gradients if no wrapper has, and clips them."""
+    if method == "own":
+        gradients = [each.grad for each in model.parameters()]
+        for work in [dist.all_reduce(each, async_op=True) for each in gradients]:
+            work.wait()
+        torch._foreach_div_(gradients, dist.get_world_size())
+    if method == "fsdp1":
+        model.clip_grad_norm_(1.0)
+    else:
+        nn.utils.clip_grad_norm_(model.parameters(), 1.0)
 
 
 def evaluate(model: nn.Module, validation: torch.Tensor, count: int) -> float:
@@ -119,11 +154,12 @@ def evaluate(model: nn.Module, validation: torch.Tensor, count: int) -> float:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("text", type=Path)
-    parser.add_argument("--method", choices=["ddp", "fsdp", "lora"], default="ddp")
+    parser.add_argument("--method", choices=METHODS, default="ddp")
     parser.add_argument("--fused", action="store_true", help="use the fused AdamW")
     parser.add_argument("--rate", type=float, default=3e-3)
-    for name, default in dict(width=128, layers=2, batch=8, steps=400, seed=0).items():
+    for name, default in dict(width=128, layers=2, batch=8, steps=400, passes=1, seed=0).items():
         parser.add_argument(f"--{name}", type=int, default=default)
+    parser.add_argument("--untimed", type=int, default=UNTIMED_STEPS)
     parser.add_argument("--eval-every", type=int, default=0)
     parser.add_argument("--eval-from", type=int, default=0)
     return parser.parse_args()
@@ -139,8 +175,7 @@ def main() -> None:
     inner = Gpt(len(characters), args.width, args.layers)
     parameters = sum(each.numel() for each in inner.parameters())
     model = distribute(inner, args.method)
-    trained = [each for each in model.parameters() if each.requires_grad]
-    optimizer = torch.optim.AdamW(trained, fused=args.fused)
+    optimizer = optimizer_of(model, args)
     generator = torch.Generator().manual_seed(1000 * args.seed + dist.get_rank())
     marks = []  # the time and the bytes after each step
     curve = []
@@ -149,15 +184,16 @@ def main() -> None:
     for step in range(args.steps):
         decay = 0.55 + 0.45 * math.cos(math.pi * step / args.steps)
         optimizer.param_groups[0]["lr"] = args.rate * min((step + 1) / 40, decay)
-        model(sample(training, args.batch, generator)).backward()
-        nn.utils.clip_grad_norm_(model.parameters(), 1.0)
+        for _ in range(args.passes):
+            (model(sample(training, args.batch, generator)) / args.passes).backward()
+        finish_gradients(model, args.method)
         optimizer.step()
         optimizer.zero_grad()
         marks.append((time.monotonic() - origin_s, link_bytes()))
         if args.eval_every and (step + 1) % args.eval_every == 0 and step + 1 >= args.eval_from:
             curve.append(evaluate(model, validation, VALIDATION_SAMPLES))
             origin_s = time.monotonic() - marks[-1][0]
-    (began_s, began_bytes), *timed = marks[min(UNTIMED_STEPS, args.steps - 1) - 1 :]
+    (began_s, began_bytes), *timed = marks[min(args.untimed, args.steps - 1) - 1 :]
     result = dict(
         loss=evaluate(model, validation, VALIDATION_SAMPLES),
         curve=curve,
