@@ -39,13 +39,6 @@ def has_several_hosts() -> bool:
     return any(here in os.environ and os.environ[here] != os.getenv(job) for here, job in counts)
 
 
-def overwrite(path: str, text: str) -> None:
-    """Replaces the contents of a file in place, which needs no free space."""
-    with open(path, "r+") as file:
-        file.write(text)
-        file.truncate()
-
-
 def record_failure(directory: str, failure: "dict[str, object]") -> None:
     """Adds the failure to the outcome in a run directory, if its launch is still starting."""
     import runpy
@@ -56,9 +49,9 @@ def record_failure(directory: str, failure: "dict[str, object]") -> None:
     with open(path) as file:
         outcome = json.load(file)
     if (outcome["status"], outcome["launch"]) == ("running", "starting"):
-        overwrite(path, json.dumps({**outcome, **failure}, indent=2) + "\n")
-        lines = os.path.join(directory, names["OUTCOME_LINES_FILE"])
-        overwrite(lines, "status=failed\nexit_code=%s\n" % failure["exit_code"])
+        with open(path, "r+") as file:  # in place, which needs no free space
+            file.write(json.dumps({**outcome, **failure}, indent=2) + "\n")
+            file.truncate()
 
 
 def reject(problem: str, hint: str, status: int = 2) -> None:

@@ -9,7 +9,6 @@ METRICS_FILE = "metrics.jsonl"
 SUMMARY_FILE = "summary.json"
 STATUS_FILE = "status.json"
 OUTCOME_FILE = "outcome.json"
-OUTCOME_LINES_FILE = ".outcome"  # outcome.json as KEY=VALUE lines
 SCRIPT_FILE = "script.json"  # each launch of a script begins by writing its command there
 FLIGHT_RECORDS_DIRECTORY = "flight-records"
 
