@@ -87,6 +87,7 @@ nav:
       - reference/check.md
       - reference/collectives.md
       - reference/compression.md
+      - reference/traffic.md
       - reference/synchronisation.md
       - reference/scaling.md
       - reference/library.md
@@ -97,6 +98,7 @@ nav:
       - benchmarks/training.md
       - benchmarks/communication.md
       - benchmarks/low-bits.md
+      - benchmarks/styles.md
       - benchmarks/large-jobs.md
       - benchmarks/simulation.md
       - benchmarks/starts.md

@@ -26,7 +26,7 @@ TIMED = {
     interception.Interception: ["lane_of", "kind_of", "_end_step"],
     passes.Passes: ["_hooks", "observe"],
     sites.Site: ["confirms"],
-    sums.Sums: ["_key", "_is_usable", "_compressed"],
+    sums.Sums: ["_key", "_record", "_is_usable", "_compressed"],
     witness.Witness: ["see"],
 }
 spent = {"seconds": 0.0}

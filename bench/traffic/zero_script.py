@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fine-tunes a pretrained encoder with Hugging Face's Trainer and DeepSpeed's ZeRO, in bf16 on CPUs.
+"""Fine-tunes an encoder with Hugging Face's Trainer and DeepSpeed's ZeRO, in bf16 on CPUs.
 
 The task is to recognise from which quarter of a text a passage comes. The script knows nothing of
 Lockstep. It prints the bytes and the time of a step in the last quarter, and the validation loss.

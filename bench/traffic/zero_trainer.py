@@ -30,7 +30,9 @@ def measure(
     name = f"{variant}-{'auto' if settings else 'torchrun'}-{mbit}-{args.ranks_per_host}-{steps}"
     stored = args.output / f"{name}.log"
     if not (stored.exists() and '{"loss"' in stored.read_text()):
-        encoder = snapshot_download(ENCODER, allow_patterns=["*.json", "*.txt", "model.safetensors"])
+        encoder = snapshot_download(
+            ENCODER, allow_patterns=["*.json", "*.txt", "model.safetensors"]
+        )
         script = [str(HERE / "zero_script.py"), encoder, str(args.text.resolve())]
         script += [*VARIANTS[variant], f"--steps={steps}"]
         command = [SLOW_LINK, "--mbit", str(mbit), "--"]

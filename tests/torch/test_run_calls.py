@@ -158,6 +158,26 @@ def test_auto_shrinks_gradients_and_weights_without_an_optimizer(scripts):
 
 
 @needs_backend
+def test_auto_predicts_the_gain_of_sums_that_recur_within_a_step(scripts):
+    scripts.write(
+        """
+        import torch, torch.distributed as dist
+        dist.init_process_group("gloo")
+        net = torch.nn.Linear(256, 128, bias=False)
+        optimizer = torch.optim.AdamW(net.parameters(), 1e-4)
+        for step in range(90):
+            for _ in range(4):
+                net.zero_grad()
+                net(torch.randn(256, 256)).square().mean().backward()
+                dist.reduce_scatter_tensor(torch.empty(64, 256), net.weight.grad)
+            optimizer.step()
+        """
+    )
+    scripts.run("--set=compress.name=auto", "--set=debug.link=10Mbit,50us", ranks=2)
+    assert scripts.read("summary.json")["compressed_share"] < 0.15
+
+
+@needs_backend
 def test_ledger_and_remedy_name_the_buffers_until_they_are_not_sent(scripts):
     buffers = "net.register_buffer('table', torch.ones(512, 64)); model = DDP(net)"
     scripts.write(DDP_SCRIPT.replace("model = DDP(net)", buffers), "for _ in range(20): step()")
@@ -192,6 +212,25 @@ def test_drawn_gathers_and_broadcasts_keep_their_bits(scripts, ranks, per_node):
 def test_a_damaged_copy_is_caught_and_repaired(scripts):
     _, repairs = draw_gathers(scripts, 20, ranks=3, env={"DAMAGE": "1"})
     assert repairs > 5 and "has replaced a damaged copy" in scripts.log
+
+
+def test_frozen_tensors_of_one_size_keep_their_own_copies(scripts):
+    scripts.write(
+        """
+        import torch, torch.distributed as dist
+        dist.init_process_group("gloo")
+        first, second = torch.randn(2, 8192).bfloat16()
+        weight = torch.ones(1, requires_grad=True)
+        optimizer = torch.optim.SGD([weight])
+        for step in range(40):
+            dist.broadcast(first, 0)
+            weight.sum().backward()
+            dist.broadcast(second, 0)
+            optimizer.step()
+        """
+    )
+    scripts.run(LINK, "--set=collectives.lossless=true", ranks=2)
+    assert shares(scripts)[-1] < 1
 
 
 def test_lossless_setting_without_nodes_says_that_it_is_not_applied(scripts):

@@ -29,13 +29,14 @@ def functional_group(name: object) -> Any:
     """Returns the process group that the argument of a functional collective stands for."""
     if isinstance(name, torch.ScriptObject):
         return dist.ProcessGroup.unbox(name)
-    return dist.distributed_c10d._resolve_process_group(name) if isinstance(name, str) else name  # type: ignore[arg-type]
+    c10d: Any = dist.distributed_c10d
+    return c10d._resolve_process_group(name) if isinstance(name, str) else name
 
 
 def precede_functional_collectives(kernels: Mapping[str, Callable[..., Any]]) -> Any:
     """Passes each call of these operators to a kernel, whose first argument executes it. Returns
     what remove_kernels() takes. It does nothing before PyTorch 2.4."""
-    library: Any = torch.library.Library(FUNCTIONAL, "IMPL")  # type: ignore[no-untyped-call]
+    library: Any = torch.library.Library(FUNCTIONAL, "IMPL")
     key = torch._C.DispatchKey.BackendSelect
 
     def kernel_of(operator: Any, kernel: Callable[..., Any]) -> Callable[..., Any]:

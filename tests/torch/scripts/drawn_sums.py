@@ -1,4 +1,4 @@
-"""drawn_sums.py NAME FIRST COUNT [DEVICE]: trains COUNT drawn scripts, each in its own process group.
+"""drawn_sums.py NAME FIRST COUNT [DEVICE]: trains COUNT drawn scripts, each in its own group.
 
 A script mixes sums of gradients with sums of other values, through drawn routes. It saves, for each
 sum of its last steps, what it held, its result and the exact result. The weights follow the exact

@@ -97,7 +97,7 @@ class Call:
     def exact_bytes(self) -> float:
         """Returns what this rank sends if the backend executes the call, by the usual algorithm."""
         size = sum(each.nbytes for each in self.tensors if each.layout == torch.strided)
-        ranks, is_root = self.group.size(), self.root == self.group.rank()
+        ranks, is_root = int(self.group.size()), self.root == self.group.rank()
         if self.collective == BROADCAST:  # all ranks but one pass it on
             return size if is_root else size * (ranks - 2) / (ranks - 1)
         if self.collective in (SEND, TO_ROOT):

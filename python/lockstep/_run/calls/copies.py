@@ -22,6 +22,7 @@ from ..._base.library import library
 
 BLOCK, SLACK = 256, 20480  # kDifferenceBlock and kDifferenceSlack
 SKETCH = 128  # the values by which a source recognises an earlier version
+RELATED_SHARE = 1 / 8  # of equal values in two sketches; unrelated weights have a few per cent
 NO_SLOT = -1
 UNUSED_ROUNDS = 64  # after which a copy is dropped
 
@@ -106,8 +107,8 @@ class Copies:
         self.by_checksum = {each.checksum: slot for slot, each in self.own.items()}
 
     def _earlier_version(self, data: Tensor, sketch: Tensor, event: int) -> int:
-        """Returns the most similar slot. Weights do not change within a pass, so one that this pass
-        has used belongs to another tensor."""
+        """Returns the most similar slot, or else one that no tensor needs. Weights do not change
+        within a pass, so one that this pass has used belongs to another tensor."""
 
         def is_free(slot: int) -> bool:
             copy = self.own.get(slot)
@@ -120,7 +121,11 @@ class Copies:
         if not free:
             return NO_SLOT
         sketches = torch.stack([self.own[slot].sketch for slot in free])
-        return free[int((sketches == sketch).sum(1).argmax())]
+        equal, best = (sketches == sketch).sum(1).max(0)
+        if equal > RELATED_SHARE * len(sketch):
+            return free[int(best)]
+        # Two tensors of one size would otherwise displace each other in every step.
+        return next((slot for slot in free if self.own[slot].used < self.round - 1), NO_SLOT)
 
     def _offer(self, data: Tensor, width: int, event: int) -> tuple[int, int, Tensor]:
         """Stores this rank's bytes. Returns their slot, their checksum, and what to send."""
@@ -191,14 +196,21 @@ class Copies:
             )
         failures = failures if lengths == list(sizes) else self.group.sum_integers(failures)
         if any(failures):
-            self.repairs += 1
-            again = [size if failed else 0 for size, failed in zip(sizes, failures)]
-            for source, whole in self._deliver(data, again).items():
-                if len(whole):
-                    results[source].copy_(whole)
-        for source in (each for each, size in enumerate(sizes) if size and self.node is not None):
+            self._repair(results, [size if failed else 0 for size, failed in zip(sizes, failures)])
+        if self.node is not None:
+            self._share_within(self.node, results, sizes)
+        return results
+
+    def _repair(self, results: Mapping[int, Tensor], sizes: Sequence[int]) -> None:
+        """Collective. Sends the sources that have a size again, and whole."""
+        self.repairs += 1
+        for source, whole in self._deliver(results[self.rank], sizes).items():
+            if len(whole):
+                results[source].copy_(whole)
+
+    def _share_within(self, node: Group, results: dict[int, Tensor], sizes: Sequence[int]) -> None:
+        """Collective. Adds the results that the other ranks of the node hold."""
+        for source in (each for each, size in enumerate(sizes) if size):
             holder = next(each for each in self.holders[source] if each in self.neighbours)
             shared = results.setdefault(source, new_bytes(sizes[source]))
-            root = self.neighbours.index(holder)
-            self.node.call("broadcast", _buffer(shared), root, b"changes")  # type: ignore[union-attr]
-        return results
+            node.call("broadcast", _buffer(shared), self.neighbours.index(holder), b"changes")

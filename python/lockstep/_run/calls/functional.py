@@ -40,6 +40,20 @@ def _output(collective: str, source: Tensor, ranks: int) -> Tensor:
     return source.new_empty((rows(len(source)), *source.shape[1:]) if rows else source.shape)
 
 
+def _call_of(
+    collective: str, group: Any, inputs: list[Tensor], outputs: list[Tensor], option: object
+) -> tuple[Call, bool]:
+    """Returns the call, and whether a lane can execute it. `option` is the operator's second
+    argument: the reduction of a sum, or the root of a broadcast."""
+    if collective in (ALL_REDUCE, REDUCE_SCATTER):
+        call = Call(collective, group, inputs, outputs)
+        reduction = option if isinstance(option, str) else ""
+        call.averages = reduction == "avg"
+        return call, reduction in ("sum", "avg")
+    root = option if collective == BROADCAST and isinstance(option, int) else 0
+    return Call(collective, group, outputs, inputs, root=root), True
+
+
 class Operators:
     def __init__(self, receiver: Receiver) -> None:
         self.receiver = receiver
@@ -48,8 +62,9 @@ class Operators:
     def register(self) -> None:
         if self.library is None:
             kernels = {name: functools.partial(self._collective, name) for name in OPERATORS}
-            kernels["wait_tensor"] = self._wait
-            self.library = private.precede_functional_collectives(kernels)
+            self.library = private.precede_functional_collectives(
+                {**kernels, "wait_tensor": self._wait}
+            )
 
     def remove(self) -> None:
         if self.library is not None:
@@ -63,18 +78,12 @@ class Operators:
     def _collective(self, name: str, backend: Any, *arguments: Any, out: Any = None) -> Any:
         (collective, place), inputs = OPERATORS[name], tensors_in(arguments[0])
         group = private.functional_group(arguments[place])
-        is_sum = collective in (ALL_REDUCE, REDUCE_SCATTER)
         is_known = inputs and all(is_plain(each) and each.ndim for each in inputs)
         if not (self.receiver.is_watching and is_known and group is not None):
             return backend()
         outputs = inputs if name.endswith("_") else tensors_in(out)
         outputs = outputs or [_output(collective, each, group.size()) for each in inputs]
-        call = Call(collective, group, *((inputs, outputs) if is_sum else (outputs, inputs)))
-        call.averages = is_sum and isinstance(arguments[1], str) and arguments[1] == "avg"
-        call.root = arguments[1] if collective == BROADCAST else 0
-        is_ordinary = not is_sum or (
-            isinstance(arguments[1], str) and arguments[1] in ("sum", "avg")
-        )
+        call, is_ordinary = _call_of(collective, group, inputs, outputs, arguments[1])
         lane = None
         if self.receiver.has_lanes and is_ordinary:
             lane = self.receiver.lane_of(group, collective, call.wholes)

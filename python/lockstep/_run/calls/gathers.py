@@ -48,6 +48,13 @@ def _views(data: Tensor, tensors: Sequence[Tensor]) -> list[Tensor]:
     return [data[at : at + each.nbytes].view(each.dtype).view(each.shape) for at, each in pairs]
 
 
+def _write_back(call: Call, rows: Sequence[Sequence[Tensor]]) -> None:
+    """Fills the results that are not contiguous, because their rows are copies."""
+    for whole, own in zip(call.wholes, zip(*rows)):
+        if isinstance(whole, Tensor) and not whole.is_contiguous():
+            whole.data.copy_(torch.cat(own).view(whole.shape))
+
+
 class Gathers(Lane):
     def __init__(self, context: Context, group: Any, marks: Marks) -> None:
         super().__init__(context, group, marks)
@@ -171,9 +178,7 @@ class Gathers(Lane):
             for source, shared in self.copies.share(data, sizes, width, event).items():
                 for row, view in zip(rows[source], _views(shared, rows[source])):
                     row.copy_(view)
-            for whole, own in zip(call.wholes, zip(*rows)):
-                if isinstance(whole, Tensor) and not whole.is_contiguous():
-                    whole.data.copy_(torch.cat(own).view(whole.shape))
+            _write_back(call, rows)
             if ready:
                 self.stream.synchronize()
         # In a ring, a rank sends as much as its node does. Here, the ranks of a node divide that.

@@ -81,6 +81,11 @@ def _is_ordinary(collective: str, options: Any) -> bool:
     return collective == ALL_GATHER or (collective == BROADCAST and hasattr(options, "rootRank"))
 
 
+def _is_large_and_dense(tensors: list[Tensor]) -> bool:
+    is_dense = all(each.layout == torch.strided for each in tensors)
+    return is_dense and sum([each.nbytes for each in tensors]) >= LARGE_BYTES
+
+
 def _is_training_thread() -> bool:
     """Returns whether this thread's calls have the same order among those of the training on all
     ranks. That holds for autograd and for callbacks, but not for an asynchronous checkpoint."""
@@ -148,9 +153,7 @@ class Interception(Observer):
     def lane_of(self, group: Any, collective: str, wholes: Any) -> Lane | None:
         """Counts a call in its lane, and returns that if it wants to see the call."""
         tensors = tensors_in(wholes)
-        if not tensors or any(each.layout != torch.strided for each in tensors):
-            return None
-        if sum([each.nbytes for each in tensors]) < LARGE_BYTES or group in self.batching:
+        if not _is_large_and_dense(tensors) or group in self.batching:
             return None
         kind = collective if collective in SUMS else WEIGHTS
         if (kind != WEIGHTS and tensors[0].dtype not in COMPRESSIBLE) or is_capturing():

@@ -39,7 +39,7 @@ class Ledger:
         self.open: dict[tuple[str, str], Entry] = {}
         self.steps: collections.deque[list[Entry]] = collections.deque(maxlen=KEPT_STEPS)
         self.not_gradients: set[str] = set()  # the lines of sums that were seen to have none
-        self.reported = 0.0  # the share of the bytes in the log
+        self.reported = math.nan  # the share of the bytes in the log, once it has one
 
     def add(self, kind: str, source: str, exact: float, counted: float = 0) -> Entry:
         """Adds bytes to an entry of this step, and returns it."""
@@ -87,10 +87,14 @@ class Ledger:
         sizes = self.by_kind().items()
         return ", ".join(f"{kind} {_amount(size)} ({self.source_of(kind)})" for kind, size in sizes)
 
+    @property
+    def has_reported(self) -> bool:
+        return not math.isnan(self.reported)
+
     def news(self, label: str) -> str:
         """Returns a line for the log, or "" if an earlier one still holds."""
         share = self.share()
-        if math.isclose(share, self.reported, rel_tol=0.1):
+        if not self.steps or math.isclose(share, self.reported, rel_tol=0.1):
             return ""
         self.reported = share
         return f"{label} sends {100 * share:.3g} % of the bytes of an exact step: {self.text()}"

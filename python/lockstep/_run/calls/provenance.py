@@ -24,10 +24,12 @@ from .regions import UNKNOWN, ZERO, Regions, Run, merged
 CONVERTING = {"clone", "_to_copy", "neg", "nan_to_num"}
 SCALING = {"mul", "div"}
 ADDING = {"add", "sub"}
+ELEMENTWISE = {"copy", *CONVERTING, *SCALING, *ADDING}
 ZEROING = {"zero", "zeros", "zeros_like", "new_zeros"}
 UNSCALE = "_amp_foreach_non_finite_check_and_unscale_"  # that of GradScaler
 # Norms and biases stay exact. A longer vector is a flat parameter that holds matrices, as in FSDP1.
 LONGEST_VECTOR = 1 << 16
+Move = tuple[Tensor, list[Run]]  # a part of an operator's output, and its values
 
 
 @functools.cache
@@ -114,28 +116,38 @@ class Provenance(torch_private.TorchDispatchMode):
         arguments: Sequence[Any],
         keywords: Mapping[str, Any],
         outputs: list[Tensor],
-    ) -> Iterator[tuple[Tensor, list[Run]]]:
+    ) -> Iterator[Move]:
         """Yields the parts of the outputs whose values may be known, with their runs."""
-        read = self.regions.read
-        if name in ("cat", "stack") and outputs[0].numel():
-            inputs = [each for each in arguments[0] if each.numel()]
-            if any(run.source > ZERO for each in inputs for run in read(each)):
-                axis = arguments[1] if len(arguments) > 1 else 0
-                sizes = [each.shape[axis] if name == "cat" else 1 for each in inputs]
-                yield from zip(outputs[0].detach().split(sizes, axis), map(read, inputs))
-        elif name == "constant_pad_nd" and min(arguments[1]) >= 0 and not any(arguments[2:]):
-            inner = outputs[0].detach()
-            for axis, before in enumerate(arguments[1][::2], 1):
-                inner = inner.narrow(-axis, before, arguments[0].shape[-axis])
-            yield outputs[0], [Run(outputs[0].numel(), ZERO)]
-            yield inner, read(arguments[0])
+        if name in ("cat", "stack"):
+            yield from self._joined(name, outputs[0], *arguments[:2])
+        elif name == "constant_pad_nd":
+            yield from self._padded(outputs[0], *arguments[:3])
         elif name in ZEROING or (name == "fill" and not tensors_in(arguments[1])):
             source = ZERO if name in ZEROING or arguments[1] == 0 else UNKNOWN
             yield from ((each, [Run(each.numel(), source)]) for each in outputs)
-        elif name in {"copy", *CONVERTING, *SCALING, *ADDING} and not keywords.get("rounding_mode"):
+        elif name in ELEMENTWISE and not keywords.get("rounding_mode"):
             for index, each in enumerate(outputs):
                 if each.is_floating_point():
                     yield each, self._runs(name, *(_member(e, index) for e in arguments[:2]))
+
+    def _joined(
+        self, name: str, output: Tensor, parts: Sequence[Tensor], axis: int = 0
+    ) -> Iterator[Move]:
+        inputs = [each for each in parts if each.numel()]
+        runs = list(map(self.regions.read, inputs))
+        if any(run.source > ZERO for each in runs for run in each):
+            sizes = [each.shape[axis] if name == "cat" else 1 for each in inputs]
+            yield from zip(output.detach().split(sizes, axis), runs)
+
+    def _padded(
+        self, output: Tensor, source: Tensor, widths: Sequence[int], value: float = 0
+    ) -> Iterator[Move]:
+        if value == 0 and min(widths, default=0) >= 0:  # a negative width crops
+            inner = output.detach()
+            for axis, before in enumerate(widths[::2], 1):
+                inner = inner.narrow(-axis, before, source.shape[-axis])
+            yield output, [Run(output.numel(), ZERO)]
+            yield inner, self.regions.read(source)
 
     def _runs(self, name: str, first: Any, second: Any = None) -> list[Run]:
         """Returns the runs of the result of an elementwise operator."""

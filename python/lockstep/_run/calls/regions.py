@@ -70,9 +70,22 @@ def _in_rows(runs: Sequence[Run], size: int) -> Iterator[list[Run]]:
                 row, room = [], size
 
 
+def _placed(runs: Sequence[Run], start: int, layout: Any) -> Iterator[Piece]:
+    """Yields the runs as consecutive pieces of a storage. Zeros need no layout."""
+    for run in runs:
+        stored = layout if run.source > ZERO else None
+        yield Piece(start, start + run.size, run.source, run.offset, stored)
+        start += run.size
+
+
+def _are_known(runs: Sequence[Run], size: int) -> bool:
+    return sum(each.size for each in runs) == size and any(each.source != UNKNOWN for each in runs)
+
+
 def _span(tensor: Tensor) -> tuple[int, int]:
     extent = sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride()))
-    return tensor.storage_offset(), tensor.storage_offset() + extent + 1
+    start = int(tensor.storage_offset())
+    return start, start + extent + 1
 
 
 def _layout(tensor: Tensor) -> Any:
@@ -91,7 +104,7 @@ class Regions:
 
     def _pieces(self, tensor: Tensor) -> list[Piece] | None:
         dtype, pieces = self.storages.get(tensor.untyped_storage(), (None, None))
-        return pieces if dtype == tensor.dtype else None  # type: ignore[no-any-return]
+        return pieces if dtype == tensor.dtype else None
 
     @staticmethod
     def _overlapping(pieces: list[Piece], start: int, stop: int) -> slice:
@@ -109,7 +122,7 @@ class Regions:
         ]
         if layout is not None and _has_rows(tensor, start, stop):
             return merged(itertools.chain.from_iterable(map(self.read, tensor.unbind())))
-        runs = []
+        runs: list[Run] = []
         for piece in found:
             source = piece.source if piece.layout == layout or piece.source == ZERO else UNKNOWN
             runs += (
@@ -126,8 +139,7 @@ class Regions:
         """Records the new values of a tensor, which are unknown unless the runs have its size."""
         if not (is_plain(tensor) and tensor.numel()):
             return
-        is_known = sum(each.size for each in runs) == tensor.numel()
-        is_known = is_known and any(each.source != UNKNOWN for each in runs)
+        is_known = _are_known(runs, tensor.numel())
         if (pieces := self._pieces(tensor)) is None:
             self.storages.pop(tensor.untyped_storage(), None)  # it may have another data type
             if not is_known:
@@ -140,13 +152,12 @@ class Regions:
             for row, own in zip(tensor.unbind(), rows):
                 self.write(row, own)
             return
-        new = []
-        if is_known and (layout is None or (len(runs) == 1 and stop - start == tensor.numel())):
-            for first, run in zip(
-                itertools.accumulate((e.size for e in runs), initial=start), runs
-            ):
-                stored = layout if run.source > ZERO else None
-                new.append(Piece(first, first + run.size, run.source, run.offset, stored))
+        # In another layout, only one run without gaps is still one piece of the storage.
+        is_one_piece = len(runs) == 1 and stop - start == tensor.numel()
+        is_stored = is_known and (layout is None or is_one_piece)
+        self._replace(pieces, start, stop, _placed(runs, start, layout) if is_stored else [])
+
+    def _replace(self, pieces: list[Piece], start: int, stop: int, new: Iterable[Piece]) -> None:
         old = pieces[place := self._overlapping(pieces, start, stop)]
         before = [each.within(0, start) for each in old[:1] if each.start < start]
         after = [each.within(stop, each.stop) for each in old[-1:] if each.stop > stop]

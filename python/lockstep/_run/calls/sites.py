@@ -13,6 +13,7 @@ from torch import Tensor
 
 from .call import Call
 from .provenance import Provenance, parameter_names
+from .regions import Run
 from .witness import Witness
 
 # A call is checked in all its segments at first, and then in so many, which take turns.
@@ -37,12 +38,17 @@ class Segment(NamedTuple):
 Found = dict[Segment, tuple[Tensor, int]]  # the parameter and the offset of each first row
 
 
+def _starts(runs: Sequence[Run]) -> list[int]:
+    """Returns where each run begins, and where the last one ends."""
+    return list(itertools.accumulate((each.size for each in runs), initial=0))
+
+
 def gradients_in(call: Call, provenance: Provenance, least: int) -> Found:
     """Returns the segments with at least this many values in which each row has a gradient."""
     found: Found = {}
     for index, part in enumerate(call.parts):
         rows = [provenance.regions.read(each) for each in call.rows(index)]
-        starts = [list(itertools.accumulate((e.size for e in row), initial=0)) for row in rows]
+        starts = list(map(_starts, rows))
         if any(each[-1] != part.numel() for each in starts):
             continue
         cuts, current = sorted(set().union(*starts)), [0] * len(rows)

@@ -53,7 +53,7 @@ class Sums(Lane):
         self.ordinals, self.passes = collections.Counter[Any](), 0
         self.has_news = False  # this round has had an unknown call, or one that failed its check
         self.usual_round = 0  # the last one without
-        self.values = 0  # in this round
+        self.values = self.site_values = 0  # in this round, and those of them that are in segments
         self.last = torch.empty(0)  # has the type and the device of the latest call
         self.last_step = 0
         self.stream: Any = None
@@ -76,12 +76,14 @@ class Sums(Lane):
     def end_round(self) -> int:
         average = self.average
         assert average is not None
-        # Until they are observed, all values may be gradients.
+        # Until they are observed, all values may be gradients. With accumulation, a round sends
+        # each segment several times, so the rest is scaled to keep its share.
         known = sum(each.numel() for each in self.shapes.values())
-        rest = self._shape(max(self.values - known, 0), self.last.dtype)
+        repeats = max(self.site_values / known, 1) if known else 1
+        rest = self._shape(max(round(self.values / repeats) - known, 0), self.last.dtype)
         average.end_step({**self.shapes, "other values": rest[0] if known else rest}, {})
         self.usual_round = self.usual_round if self.has_news else self.rounds
-        self.has_news, self.values = False, 0
+        self.has_news, self.values, self.site_values = False, 0, 0
         if not average.levels.plan.label:
             self.observed = 0
             return self.idle_rounds()
@@ -107,13 +109,7 @@ class Sums(Lane):
         """Collective. Ends an observation, and keeps the segments that all members have found."""
         self.observed, self.usual_round = 0, self.rounds
         self.next_observation = self.rounds + OBSERVING_PERIOD
-        own = {key: set(self._declared(key) or found) for key, found in self.found.items()}
-        first, *others = average.group.allgather_object(own)
-        common = {
-            key: sorted(first[key].intersection(*(e.get(key, ()) for e in others))) for key in first
-        }
-        self._explain([key for key in common if not common[key]], any(common.values()))
-        common = {key: segments for key, segments in common.items() if segments}
+        common = self._common_segments(average)
         traced = {key: each for key, each in self.found.items() if not self._declared(key)}
         names = average.group.broadcast_object(list(named(common, traced)))
         earlier = [each.segments for each in self.sites.values()]
@@ -131,6 +127,16 @@ class Sums(Lane):
         }
         if earlier != [each.segments for each in self.sites.values()]:
             average.drop_exchange()
+
+    def _common_segments(self, average: Average) -> dict[Key, list[Segment]]:
+        """Collective. Returns the calls in which all members have found the same gradients."""
+        own = {key: set(self._declared(key) or found) for key, found in self.found.items()}
+        first, *others = average.group.allgather_object(own)
+        common = {
+            key: sorted(first[key].intersection(*(e.get(key, ()) for e in others))) for key in first
+        }
+        self._explain([key for key in common if not common[key]], any(common.values()))
+        return {key: segments for key, segments in common.items() if segments}
 
     def _declared(self, key: Key) -> list[Segment]:
         """Returns the segments of a line that collectives.gradients names, or none."""
@@ -193,29 +199,37 @@ class Sums(Lane):
         self.last, self.last_step = call.tensors[0].new_empty(0), self.marks.steps
         self.values += sum(each.numel() for each in call.tensors)
         average.add_transfer(*call.tensors)
-        lists = (each for each in call.wholes if not isinstance(each, Tensor))
-        is_even = all(len({*map(torch.numel, each)}) == 1 for each in lists)
-        if not (average.levels.plan.label and is_even and call.is_regular):
+        if not (average.levels.plan.label and _has_equal_rows(call) and call.is_regular):
             return None
         key = self._key(call)
-        self.has_news |= key not in self.found
-        is_usable = self._is_usable(call)
-        if self.observed > BLIND_ROUNDS:
-            least = max(average.plan.min_elements, 1)
-            now = gradients_in(call, self.provenance, least) if self.provenance else {}
-            self.found[key] = {
-                e: now[e] for e in self.found.get(key, now) if e in now and is_usable
-            }
+        self._record(key, call, average)
         if not average.plan.label or (key.sizes, key.dtype) not in self.signatures:
             return None
         site = self.sites.get(key)
-        vote = site.number if site and is_usable and site.confirms(call) else NO_SITE
-        self.has_news |= site is not None and vote == NO_SITE
+        vote = self._vote(site, call) if site else NO_SITE
         with self.waiting(call.device):
             if not average.group.agrees_on(vote) or site is None or vote == NO_SITE:
                 return None
             segments = self._compressed(site, average)
             return self._run(call, average, segments) if segments else None
+
+    def _record(self, key: Key, call: Call, average: Average) -> None:
+        """Counts a call. During an observation, keeps the gradients that each such call has had."""
+        names = self.sites[key].segments if key in self.sites else ()
+        self.site_values += sum(self.shapes[name].numel() for name in names)
+        self.has_news |= key not in self.found
+        if self.observed > BLIND_ROUNDS:
+            now: Found = {}
+            if self.provenance and self._is_usable(call):
+                now = gradients_in(call, self.provenance, max(average.plan.min_elements, 1))
+            self.found[key] = {each: now[each] for each in self.found.get(key, now) if each in now}
+
+    def _vote(self, site: Site, call: Call) -> int:
+        """Returns the site's number if this rank's call has the expected gradients."""
+        if self._is_usable(call) and site.confirms(call):
+            return site.number
+        self.has_news = True
+        return NO_SITE
 
     def _is_usable(self, call: Call) -> bool:
         """Returns whether the kernels can work on this rank's tensors in place."""
@@ -291,6 +305,11 @@ class Sums(Lane):
         reduce_columns(average, inputs, outputs, 1 / size if call.averages else 1.0)
         for part, result in zip(call.parts, flat):
             part.data.view(-1).copy_(result)
+
+
+def _has_equal_rows(call: Call) -> bool:
+    lists = (each for each in call.wholes if not isinstance(each, Tensor))
+    return all(len({*map(torch.numel, each)}) == 1 for each in lists)
 
 
 def _cut(tensors: list[Tensor], segment: Segment) -> Tensor:

@@ -1,4 +1,4 @@
-"""Sends the results of a script's check to analysis/check/report.cpp, and describes failed launches.
+"""Sends a script's check results to analysis/check/report.cpp, and describes failed launches.
 
 That C++ code is the only writer of results: it formats the lines, and decides the verdict and the
 exit code, for scripts as for model files. It runs as a child process.

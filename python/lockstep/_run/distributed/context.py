@@ -84,7 +84,7 @@ class Context:
         )
         if any(each.is_on for each in self.gathers):
             self.report_ledger()
-        if self.ledger.reported:
+        if self.ledger.has_reported:
             shares = [self.ledger.share()]
         fields = {**self.ledger.summary(), **({"compressed_share": shares[-1]} if shares else {})}
         # Ranks with other shards have audits of their own.
@@ -134,13 +134,12 @@ class Context:
         # Lockstep's DistributedOptimizer compresses too.
         is_used = self.averages or self.groups.own_loop
         if self.compresses and not (is_used or self.reasons):
+            others = "other sums take only auto, bf16, fp16, int8, int4 or int2"
+            if self.options.compression.suits_any_layout:
+                others = "none of its large all-reduces or reduce-scatters recurs"
             self.warn_not_applied(
-                ": the script uses neither DistributedDataParallel nor FSDP2 on several ranks, and "
-                + (
-                    "none of its large all-reduces or reduce-scatters recurs"
-                    if self.options.compression.suits_any_layout
-                    else "other sums take only auto, bf16, fp16, int8, int4 or int2"
-                )
+                f"{' to gradients' if self.gathers else ''}: the script uses neither "
+                f"DistributedDataParallel nor FSDP2 on several ranks, and {others}"
             )
         if self.options.settings.get("collectives.lossless", "false") != "false":
             if self.options.lossless and not self.gathers:
