@@ -21,7 +21,7 @@ from .._base.group import Group
 def _deciders(group: Group) -> Group:
     """Collective at the first call. Returns a connection for `auto`, whose all-reduces are in
     flight while the loop makes its own calls."""
-    connection = group.subgroup(range(group.place.size), {})
+    connection = group.subgroup(range(group.place.size), settings={})  # the job's own suffice
     group.before_close.append(connection.close)
     return connection
 

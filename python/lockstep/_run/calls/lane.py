@@ -20,7 +20,9 @@ from .call import Call
 
 LARGE_BYTES = 8192  # a smaller call costs mostly latency
 RECURRING_STEPS = 3
-MOST_GAP = 64  # calls between two attempts to begin, in a young lane
+# The gap between two attempts to begin doubles up to this many calls. Once this fraction of all
+# calls so far is larger, it is the gap, so that attempts stay rare in a lane that never recurs.
+MOST_GAP = 64
 # On a fast link, `auto` times this many rounds, and then leaves the calls alone for much longer.
 TIMED_ROUNDS, IDLE_ROUNDS = 12, 400
 

@@ -63,6 +63,7 @@ def leaves_of(roots: Any) -> Iterator[nn.Parameter]:
 
 def parameter_names() -> dict[int, str]:
     """Returns the name of each parameter in the largest model that has it, by its id()."""
+    # isinstance() would run the code of lazy proxies, and a module may be half constructed.
     modules = [each for each in gc.get_objects() if issubclass(type(each), nn.Module)]
     modules = [each for each in modules if "_modules" in vars(each)]
     children = {id(e) for module in modules for e in torch_private.own_modules(module).values()}

@@ -241,16 +241,20 @@ class Sums(Lane):
 
     @contextlib.contextmanager
     def _stream_for(self, call: Call) -> Iterator[None]:
-        """Lets an asynchronous call on a GPU overlap with the caller's stream."""
-        if not (call.is_async and call.device.type == "cuda"):
+        """Runs all calls on a GPU on one stream, because they share buffers. An asynchronous call
+        overlaps with the caller's kernels, and its priority keeps the link busy meanwhile."""
+        if call.device.type != "cuda":
             yield
             return
+        caller = torch.cuda.current_stream(call.device)
         self.stream = self.stream or torch.cuda.Stream(call.device, priority=-1)
-        self.stream.wait_stream(torch.cuda.current_stream(call.device))
-        for each in *call.tensors, *call.parts:
+        self.stream.wait_stream(caller)
+        for each in (*call.tensors, *call.parts) if call.is_async else ():
             each.record_stream(self.stream)
         with torch.cuda.stream(self.stream):
             yield
+        if not call.is_async:
+            caller.wait_stream(self.stream)
 
     def _run(self, call: Call, average: Average, segments: Mapping[str, Segment]) -> Work:
         """Collective. Compresses the segments, and sums the rest exactly."""

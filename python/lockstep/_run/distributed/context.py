@@ -40,7 +40,8 @@ class Lossless(Protocol):
     group: Any  # a process group of PyTorch
 
     @property
-    def is_on(self) -> bool: ...
+    def is_on(self) -> bool:
+        """Returns whether the lane now sends only changes. `auto` turns that on and off."""
 
 
 @dataclass
