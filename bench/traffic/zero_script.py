@@ -80,7 +80,7 @@ def main() -> None:
         max_steps=args.steps,
         learning_rate=2e-5,
         lr_scheduler_type="constant",
-        per_device_train_batch_size=4,
+        per_device_train_batch_size=1,
         per_device_eval_batch_size=VALIDATION // 2,
         gradient_accumulation_steps=4,
         bf16=True,
@@ -102,7 +102,8 @@ def main() -> None:
         model, options, train_dataset=samples[VALIDATION:], callbacks=[meter]
     )
     trainer.train()
-    loss = trainer.evaluate(samples[:VALIDATION])["eval_loss"]
+    logits, labels, _ = trainer.predict(samples[:VALIDATION])  # its own loss is rounded to bf16
+    loss = torch.nn.functional.cross_entropy(torch.tensor(logits), torch.tensor(labels)).item()
     if trainer.is_world_process_zero():
         print(json.dumps({"loss": loss, **meter.result()}))
 

@@ -51,7 +51,7 @@ def main() -> None:
     parser.add_argument("text", type=Path, help="a text file of about 1 MB")
     parser.add_argument("--variants", default=",".join(VARIANTS))
     parser.add_argument("--ratio", type=float, default=6, help="R, or 0 for no limit of the link")
-    parser.add_argument("--steps", type=int, default=48)
+    parser.add_argument("--steps", type=int, default=56)
     parser.add_argument("--ranks-per-host", type=int, default=1)
     parser.add_argument("--output", type=Path, default=Path("runs/zero-trainer"))
     args = parser.parse_args()

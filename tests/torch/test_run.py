@@ -204,6 +204,21 @@ def test_accelerator_counts_only_if_pytorch_is_built_for_it(
     assert f"set: {expected}\n" in scripts.run()
 
 
+def test_accelerate_keeps_deepspeed_on_cpus(scripts):
+    pytest.importorskip("accelerate")
+    scripts.write(
+        """
+        import os
+        from unittest.mock import Mock
+        from accelerate.state import AcceleratorState
+        os.environ["ACCELERATE_USE_DEEPSPEED"] = "true"  # as Accelerator does for a plugin
+        os.environ.pop("LOCAL_RANK")  # it would import DeepSpeed
+        print("uses", AcceleratorState(deepspeed_plugin=Mock(), _from_accelerator=True).distributed_type.value)
+        """
+    )
+    assert "uses DEEPSPEED" in scripts.run()
+
+
 def test_store_starts_if_its_default_server_refuses_a_socket(scripts):
     scripts.write(
         """

@@ -22,6 +22,7 @@ WORKER_LOOP = "torch.utils.data._utils.worker._worker_loop"
 COMPILED_CALL = "torch._dynamo.OptimizedModule.__call__"
 CHECKPOINT = "torch.distributed.checkpoint"
 GROUP = "torch.distributed.ProcessGroup"
+ACCELERATE_STATE = "accelerate.state.AcceleratorState.__init__"
 DDP = "torch.nn.parallel.DistributedDataParallel"
 DDP_BUFFERS = f"{DDP}._distributed_broadcast_coalesced"
 DDP_JOINED = f"{DDP}._sync_final_model"
@@ -139,6 +140,10 @@ SUPERVISING = (
         ("torch.multiprocessing.start_processes", "torch.multiprocessing.spawn.start_processes"),
         "Does the same in the processes that the script spawns, and warns that they are not "
         "supervised.",
+    ),
+    Patch(
+        (ACCELERATE_STATE,),
+        "Without a GPU, removes Lockstep's `ACCELERATE_USE_CPU` if the script uses DeepSpeed.",
     ),
     Patch(
         (f"{DDP}.__init__",),

@@ -246,13 +246,26 @@ def _allow_own_workers(port: int, directory: RunDirectory, ranks: int, options: 
     patches.wrap("torch.multiprocessing.start_processes", start_own_processes)
 
 
+def _let_accelerate_use_cpus() -> None:
+    """Without this variable, each rank of Accelerate silently trains alone on a CPU. With it,
+    Accelerate would silently ignore a config of DeepSpeed, which has its own support for CPUs."""
+
+    def leave_to_deepspeed(*_: object, **__: object) -> None:
+        if os.environ.get("ACCELERATE_USE_DEEPSPEED", "").lower() == "true":
+            os.environ.pop("ACCELERATE_USE_CPU", None)
+
+    if "ACCELERATE_USE_CPU" not in os.environ:
+        os.environ["ACCELERATE_USE_CPU"] = "true"
+        patch = functools.partial(patches.precede, patches.ACCELERATE_STATE, leave_to_deepspeed)
+        patches.after_import("accelerate.state", patch)
+
+
 def _prepare_devices(options: Options) -> None:
     """Sets default variables for NCCL and Accelerate, depending on whether there is a GPU."""
     prefix = "" if torch.__version__.startswith("2.1.") else "TORCH_"
     os.environ.setdefault(prefix + "NCCL_ASYNC_ERROR_HANDLING", "1")
     if not (options.accelerator and has_usable_accelerator()):
-        # Without this variable, each rank of Accelerate silently trains alone on a CPU.
-        os.environ.setdefault("ACCELERATE_USE_CPU", "true")
+        _let_accelerate_use_cpus()
     elif not os.environ.keys() & {TRACE_SIZE, OLD_TRACE_SIZE}:
         # Older releases record no NCCL calls for hangs.py by default, and newer ones warn about the
         # old name.
