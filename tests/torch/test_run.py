@@ -213,7 +213,8 @@ def test_accelerate_keeps_deepspeed_on_cpus(scripts):
         from accelerate.state import AcceleratorState
         os.environ["ACCELERATE_USE_DEEPSPEED"] = "true"  # as Accelerator does for a plugin
         os.environ.pop("LOCAL_RANK")  # it would import DeepSpeed
-        print("uses", AcceleratorState(deepspeed_plugin=Mock(), _from_accelerator=True).distributed_type.value)
+        state = AcceleratorState(dynamo_plugin=Mock(), deepspeed_plugin=Mock(), _from_accelerator=True)
+        print("uses", state.distributed_type.value)
         """
     )
     assert "uses DEEPSPEED" in scripts.run()

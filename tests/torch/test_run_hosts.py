@@ -3,6 +3,7 @@ cases that need separate hosts."""
 
 import os
 import pickle
+import re
 import shutil
 import socket
 import sys
@@ -79,6 +80,25 @@ def test_a_setting_gives_the_weights_of_mpi(scripts, setting):
     on_platform(scripts, "--set", setting, "train.py", "store")
     on_platform(scripts, "train.py", "plain")
     assert are_equal(scripts, "store", "mpi", 3) and not are_equal(scripts, "store", "plain", 3)
+
+
+def test_own_sums_shrink_without_mpi(scripts):
+    scripts.write(
+        """
+        import torch, torch.distributed as dist
+        dist.init_process_group("gloo")
+        torch.manual_seed(0)
+        net = torch.nn.Linear(256, 256, bias=False)
+        optimizer = torch.optim.AdamW(net.parameters())
+        for step in range(30):
+            optimizer.zero_grad()
+            net(torch.randn(8, 256)).square().mean().backward()
+            dist.all_reduce(net.weight.grad)
+            optimizer.step()
+        """
+    )
+    output = on_platform(scripts, "--set=compress.name=int4", "train.py", ranks=2)
+    assert 12 < float(re.findall(r"sends ([\d.]+) % of the bytes", output)[-1]) < 15, output
 
 
 def test_torchrun_starts_the_module(scripts):

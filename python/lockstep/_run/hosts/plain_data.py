@@ -42,7 +42,8 @@ class Unpickler(pickle.Unpickler):
         if is_class and module.startswith("lockstep."):
             if dataclasses.is_dataclass(found) or issubclass(found, (tuple, enum.Enum, Exception)):
                 return found
-        if any(found is each for each in ALLOWED) or (is_class and issubclass(found, PurePath)):
+        is_allowed = any(found is each for each in ALLOWED) or isinstance(found, torch.dtype)
+        if is_allowed or (is_class and issubclass(found, PurePath)):
             return found
         raise LockstepError(f"another rank has sent a {module}.{name}", status=COMMUNICATION)
 
