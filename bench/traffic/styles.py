@@ -28,7 +28,7 @@ def main() -> None:
     parser.add_argument("program", type=Path, help="the lockstep executable")
     parser.add_argument("text", type=Path, help="a text file of about 1 MB")
     parser.add_argument("--styles", default=",".join(STYLES))
-    parser.add_argument("--mbit", type=int, default=60, help="the rate of each host's link")
+    parser.add_argument("--mbit", type=int, default=20, help="the rate of each host's link")
     parser.add_argument("--steps", type=int, default=240)
     args = parser.parse_args()
     print("| Style | Bytes per parameter under torchrun | With auto (%) | Gap in the loss |")

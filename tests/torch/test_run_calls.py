@@ -108,6 +108,13 @@ def test_untraced_sum_stays_exact_and_names_its_declaration(scripts):
     assert "collectives.gradients is not applied to train.py:1," in scripts.log
 
 
+def test_a_step_for_each_group_of_parameters_causes_no_warning(scripts):
+    groups = "optimizer.zero_grad(), [optimizer.step() for _ in range(7)]"
+    scripts.write(OWN, f"for _ in range(30): step(), {groups}")
+    scripts.run("--set=compress.name=int8", ranks=2)
+    assert 25 < shares(scripts)[-1] < 28 and "not applied" not in scripts.log
+
+
 def test_a_rank_that_takes_another_line_does_not_block_the_others(scripts):
     scripts.write(
         OWN,
@@ -231,6 +238,27 @@ def test_frozen_tensors_of_one_size_keep_their_own_copies(scripts):
     )
     scripts.run(LINK, "--set=collectives.lossless=true", ranks=2)
     assert shares(scripts)[-1] < 1
+
+
+def test_a_view_of_a_parameter_is_gathered_as_in_nanochat(scripts):
+    scripts.write(
+        """
+        import torch, torch.distributed as dist
+        dist.init_process_group("gloo")
+        weight = torch.zeros(2, 8192, requires_grad=True)
+        optimizer = torch.optim.SGD([weight])
+        for step in range(16):
+            weight.sum().backward()
+            with torch.no_grad():
+                own = weight[dist.get_rank() :][:1].add_(1 + dist.get_rank())
+                dist.all_gather_into_tensor(weight, own)
+            optimizer.zero_grad()
+            optimizer.step()
+        assert weight[:, -1].tolist() == [16, 32]
+        """
+    )
+    scripts.run(LINK, "--set=collectives.lossless=true", ranks=2)
+    assert list(ledger(scripts)) == ["weights"]
 
 
 def test_lossless_setting_without_nodes_says_that_it_is_not_applied(scripts):

@@ -54,3 +54,9 @@ def precede_functional_collectives(kernels: Mapping[str, Callable[..., Any]]) ->
 
 def remove_kernels(library: Any) -> None:
     library._destroy()
+
+
+def is_computed(tensor: torch.Tensor) -> bool:
+    """Returns whether autograd has recorded a tensor's origin. A view's own `grad_fn` raises an
+    error if the view was made under no_grad() and its base has changed since."""
+    return (tensor if tensor._base is None else tensor._base).grad_fn is not None

@@ -19,7 +19,7 @@ from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
-from ..._base import torch_private
+from ..._base import torch_private, torch_private_dispatch
 from ..._base.search import parameters_in
 from ..._base.stepping import is_capturing
 from ..._base.user_code import is_script_thread
@@ -132,7 +132,9 @@ class Interception(Observer):
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.passes.has_optimizer = True
-        if self.is_installed:
+        # DeepSpeed calls step() for each group of parameters, with nothing in between.
+        is_same_step = self.marks.passes and not (self.marks.has_gradients or self.in_flight)
+        if self.is_installed and not is_same_step:
             self._end_step()
 
     def _end_step(self) -> None:
@@ -194,7 +196,7 @@ class Interception(Observer):
         """Returns the kind of a call's bytes. Unless a lane has observed it, that follows from its
         place in the step; nothing is rounded for that reason."""
         tensors = (*call.tensors, *call.parts)
-        is_computed = any(each.grad_fn is not None for each in tensors)
+        is_computed = any(map(torch_private_dispatch.is_computed, tensors))
         if call.collective in (ALL_GATHER, BROADCAST):
             return WEIGHTS if tensors[0].is_floating_point() and not is_computed else OTHER
         is_sum = call.collective in (*SUMS, TO_ROOT) and tensors[0].is_floating_point()

@@ -13,6 +13,7 @@ from torch.optim import Optimizer
 from ..._base.library import ask_private
 from ..._base.relaxed.registry import rules
 from ..._base.settings import for_library, setting_list, without
+from ..calls.lane import Lane
 from ..distributed import nccl_algorithm, nccl_sockets
 from ..distributed.context import Context
 from ..observers import Observer
@@ -24,7 +25,7 @@ LANES_BY_STEP = 12  # the script's own sums have been observed by then
 class Settings(Observer):
     """Notes the unused settings once the script's first steps have set up all communication."""
 
-    def __init__(self, context: Context, lanes: Sequence[object]) -> None:
+    def __init__(self, context: Context, lanes: Sequence[Lane]) -> None:
         """`lanes` is the list in which those of the script's own sums appear."""
         self.context, self.lanes = context, lanes
         self.directory = context.directory
@@ -52,6 +53,8 @@ class Settings(Observer):
 
     def after_step(self, step: int, optimizer: Optimizer | None = None) -> None:
         awaits_lanes = self.lanes or "collectives.lossless" in self.context.options.settings
+        if self.lanes:  # they count fewer steps than DeepSpeed's optimizer
+            step = self.lanes[0].marks.steps
         if self.is_reported or step < (LANES_BY_STEP if awaits_lanes else EXPECTED_BY_STEP):
             return
         # A synchronisation rule reads the settings of its exchange at its first outer step.
