@@ -157,7 +157,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--method", choices=METHODS, default="ddp")
     parser.add_argument("--fused", action="store_true", help="use the fused AdamW")
     parser.add_argument("--rate", type=float, default=3e-3)
-    for name, default in dict(width=128, layers=2, batch=8, steps=400, passes=1, seed=0).items():
+    for name, default in dict(width=128, layers=2, batch=8, steps=400, seed=0).items():
         parser.add_argument(f"--{name}", type=int, default=default)
     parser.add_argument("--untimed", type=int, default=UNTIMED_STEPS)
     parser.add_argument("--eval-every", type=int, default=0)
@@ -184,8 +184,7 @@ def main() -> None:
     for step in range(args.steps):
         decay = 0.55 + 0.45 * math.cos(math.pi * step / args.steps)
         optimizer.param_groups[0]["lr"] = args.rate * min((step + 1) / 40, decay)
-        for _ in range(args.passes):
-            (model(sample(training, args.batch, generator)) / args.passes).backward()
+        model(sample(training, args.batch, generator)).backward()
         finish_gradients(model, args.method)
         optimizer.step()
         optimizer.zero_grad()

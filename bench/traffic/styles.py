@@ -18,7 +18,6 @@ STYLES = {
     "redundancy": ["--method=redundancy"],
     "fsdp1": ["--method=fsdp1"],
     "fsdp2": ["--method=fsdp"],
-    "lora": ["--method=lora", "--passes=4"],
 }
 RATE = 3e-4  # usual in pretraining; the size of the weights' differences depends on it
 
