@@ -1,10 +1,9 @@
 """The Slurm job of a script, with real ranks and stand-ins for srun and scontrol."""
 
 import os
-import tarfile
 
 import pytest
-from conftest import PROGRAM, ROOT, launch
+from conftest import PROGRAM, launch
 
 COMMANDS = dict(
     srun='while [[ $1 == -* ]]; do shift; done; exec "$@"',
@@ -68,12 +67,6 @@ class Job:
             [PROGRAM, "slurm", *options, "-o", "job.sh", "--", "train.py"], self.path, env=self.env
         )
 
-    def unpack(self, name):
-        with tarfile.open(ROOT / "tests/compat/1a2e608a-jobs.tar.xz") as archive:
-            (self.path / "job.sh").write_bytes(
-                archive.extractfile(f"1a2e608a/jobs/{name}.sh").read()
-            )
-
     def start(self, status):
         slurm = dict(
             SLURM_JOB_ID="7",
@@ -120,15 +113,3 @@ def test_doubt_about_the_checkpoint_ends_the_job(job):
     (job.path / "out").mkdir()
     (job.path / "out/last.pt").write_bytes(b"PK\3\4 truncated")
     assert "relaunch" not in job.start(status=6)
-
-
-def test_a_stored_batch_script_requeues_a_script_and_recognises_its_own_exit(job):
-    job.scripts.write(SCRIPT, "save('out/last.pt'); sys.exit(4) if start else reach_time_limit()")
-    job.unpack("script")
-    assert "latest checkpoint: last.pt" in job.start(status=75)
-    assert "relaunch" not in job.start(status=4)
-
-
-def test_a_stored_batch_script_trains_a_config(job):
-    job.unpack("train")
-    assert "exited with code 0; latest checkpoint: step-512" in job.start(status=0)

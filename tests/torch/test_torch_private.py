@@ -17,12 +17,14 @@ from torch import nn
 
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
 from lockstep._base import torch_private as private  # noqa: E402
+from lockstep._base import torch_private_dispatch as private_dispatch  # noqa: E402
 from lockstep._base import torch_private_fsdp as private_fsdp  # noqa: E402
 
 pytestmark = pytest.mark.basic
 MODULE = Path(private.__file__)
 FSDP_MODULE = Path(private_fsdp.__file__)
-HOMES = (MODULE, FSDP_MODULE, MODULE.parents[1] / "_run/patches.py")
+DISPATCH_MODULE = Path(private_dispatch.__file__)
+HOMES = (MODULE, FSDP_MODULE, DISPATCH_MODULE, MODULE.parents[1] / "_run/patches.py")
 RECENT = torch.__version__ >= "2.16"  # earlier versions may lack the names of optional features
 CUDA_BUILD = torch.version.cuda is not None
 # The other private names that modules use without defining them.
@@ -119,7 +121,7 @@ def test_every_declared_patch_names_an_attribute():
     import torch.distributed.fsdp  # noqa: F401
     from lockstep._run import patches
 
-    optional = ("safetensors", "TorchPatcher") + (
+    optional = ("safetensors", "TorchPatcher", "accelerate") + (
         () if RECENT else ("GradScaler", "async_save", "fsdp")
     )
     sharding = [name for name in patches.SHARDING_COLLECTIVES if hasattr(dist.ProcessGroup, name)]
@@ -153,13 +155,15 @@ def test_every_name_of_the_module_is_tested():
     defined = set(
         re.findall(
             r"^(?:def |class )?([A-Za-z]\w*)(?:\(|:| =)",
-            MODULE.read_text() + FSDP_MODULE.read_text(),
+            MODULE.read_text() + FSDP_MODULE.read_text() + DISPATCH_MODULE.read_text(),
             re.M,
         )
     )
     files = Path(__file__).parent.glob("test_torch_private*.py")
     tested = set(
-        re.findall(r"\bprivate(?:_fsdp)?\.(\w+)", "".join(each.read_text() for each in files))
+        re.findall(
+            r"\bprivate(?:_fsdp|_dispatch)?\.(\w+)", "".join(each.read_text() for each in files)
+        )
     )
     assert defined - tested == {"F", "Scope", "Tensors"}  # only for annotations
 

@@ -12,6 +12,19 @@ import torch.distributed as dist
 from .torch_private import TorchDispatchMode, compiled_wrapper_class, uncompiled
 
 FUNCTIONAL = "_c10d_functional"
+CAST = "_to_copy"
+UNSCALE = "_amp_foreach_non_finite_check_and_unscale_"  # that of GradScaler
+
+
+def plain_name(operator: Any) -> str:
+    """Returns an ATen operator's name without the marks of its variants, and else ""."""
+    namespace, name, *_ = *str(operator).split("."), ""
+    name = name if namespace == "aten" else ""
+    return name if name == UNSCALE else name.removeprefix("_foreach_").removesuffix("_")
+
+
+def is_constructed(module: torch.nn.Module) -> bool:
+    return "_modules" in vars(module)
 
 
 def written_arguments(operator: Any) -> list[tuple[int, str]]:

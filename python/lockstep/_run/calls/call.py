@@ -109,7 +109,7 @@ class Call:
 
     @property
     def is_regular(self) -> bool:
-        """Returns whether the tensors are dense and fit each other. The backend gets other calls."""
+        """Returns whether the tensors are dense and fit each other, as a lane needs."""
         copies = self.group.size() if self.collective in (ALL_GATHER, REDUCE_SCATTER) else 1
         for whole, part in zip(self.wholes, self.parts):
             tensors = tensors_in(whole)

@@ -18,8 +18,10 @@ OPERATORS = {
     **dict.fromkeys(("all_reduce", "all_reduce_"), (ALL_REDUCE, 2)),
     **dict.fromkeys(("all_reduce_coalesced", "all_reduce_coalesced_"), (ALL_REDUCE, 2)),
     **dict.fromkeys(("broadcast", "broadcast_"), (BROADCAST, 2)),
-    **{f"reduce_scatter_tensor{end}": (REDUCE_SCATTER, 3) for end in ("", "_coalesced", "_out")},
-    **{f"all_gather_into_tensor{end}": (ALL_GATHER, 2) for end in ("", "_coalesced", "_out")},
+    "reduce_scatter_tensor": (REDUCE_SCATTER, 3),
+    **{f"reduce_scatter_tensor_{end}": (REDUCE_SCATTER, 3) for end in ("coalesced", "out")},
+    "all_gather_into_tensor": (ALL_GATHER, 2),
+    **{f"all_gather_into_tensor_{end}": (ALL_GATHER, 2) for end in ("coalesced", "out")},
 }
 
 

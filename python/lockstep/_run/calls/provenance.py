@@ -16,17 +16,16 @@ from typing import Any
 from torch import Tensor, nn
 
 from ..._base import torch_private
+from ..._base import torch_private_dispatch as dispatch
 from ..._base.search import parameters_in
-from ..._base.torch_private_dispatch import written_arguments
 from .call import tensors_in
 from .regions import UNKNOWN, ZERO, Regions, Run, merged
 
-CONVERTING = {"clone", "_to_copy", "neg", "nan_to_num"}
+CONVERTING = {"clone", dispatch.CAST, "neg", "nan_to_num"}
 SCALING = {"mul", "div"}
 ADDING = {"add", "sub"}
 ELEMENTWISE = {"copy", *CONVERTING, *SCALING, *ADDING}
 ZEROING = {"zero", "zeros", "zeros_like", "new_zeros"}
-UNSCALE = "_amp_foreach_non_finite_check_and_unscale_"  # that of GradScaler
 # Norms and biases stay exact. A longer vector is a flat parameter that holds matrices, as in FSDP1.
 LONGEST_VECTOR = 1 << 16
 Move = tuple[Tensor, list[Run]]  # a part of an operator's output, and its values
@@ -35,12 +34,9 @@ Move = tuple[Tensor, list[Run]]  # a part of an operator's output, and its value
 @functools.cache
 def _describe(operator: Any) -> tuple[str, list[tuple[int, str]]]:
     """Returns an operator's name without the marks of its variants, and its written arguments."""
-    namespace, _, name = str(operator).partition(".")
-    written = written_arguments(operator)
-    if namespace == "c10d":  # its schemas do not say so
+    if str(operator).startswith("c10d."):  # its schemas do not say that it writes
         return "", [(0, "")]
-    name = name.partition(".")[0] if namespace == "aten" else ""
-    return name if name == UNSCALE else name.removeprefix("_foreach_").removesuffix("_"), written
+    return dispatch.plain_name(operator), dispatch.written_arguments(operator)
 
 
 def _member(argument: Any, index: int) -> Any:
@@ -65,7 +61,7 @@ def parameter_names() -> dict[int, str]:
     """Returns the name of each parameter in the largest model that has it, by its id()."""
     # isinstance() would run the code of lazy proxies, and a module may be half constructed.
     modules = [each for each in gc.get_objects() if issubclass(type(each), nn.Module)]
-    modules = [each for each in modules if "_modules" in vars(each)]
+    modules = [each for each in modules if dispatch.is_constructed(each)]
     children = {id(e) for module in modules for e in torch_private.own_modules(module).values()}
     models = sorted((parameters_in(e) for e in modules if id(e) not in children), key=len)
     return {id(each): name for model in models for name, each in model.items()}
@@ -102,7 +98,7 @@ class Provenance(torch_private.TorchDispatchMode):
             args[index] if index < len(args) else keywords.get(key) for index, key in written
         ]
         outputs = tensors_in(changed or result)
-        if name == UNSCALE:
+        if name == dispatch.UNSCALE:
             return result
         moves = list(self._moves(name, args, keywords, outputs))
         for each in outputs if changed else ():

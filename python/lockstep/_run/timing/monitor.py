@@ -187,9 +187,10 @@ class Monitor(Observer):
 
     def _sends_model(self) -> bool:
         """Returns whether the calls outside the passes exchange gradients or weights."""
+        # DDP sends its gradients within the backward pass, also with the script's own hook.
+        others = (OTHER, GRADIENTS) if ddp.sources else (OTHER,)
         largest = self.communication.ledger.entries[:1]
-        is_own = any(e.kind != OTHER and e.source not in ddp.sources.values() for e in largest)
-        return is_own or any(rules())
+        return any(each.kind not in others for each in largest) or any(rules())
 
     def _log_history(self) -> None:
         if self.history is not None:
