@@ -15,9 +15,9 @@ def test_buckets_of_ddp_are_in_flight_together_and_give_the_sums_of_gloo(scripts
     scripts.write(
         DDP_SCRIPT.replace("DDP(net)", "DDP(net, bucket_cap_mb=0.01)"),
         """
-        from lockstep._run.distributed import backend
-        calls, call = [], backend.call_private
-        backend.call_private = lambda name, *rest: calls.append(name[0]) or call(name, *rest)
+        from lockstep._base import group
+        calls, call = [], group.call_private
+        group.call_private = lambda name, *rest: calls.append(name[0]) or call(name, *rest)
         for _ in range(5):
             time.sleep(0.2 * rank)  # rank 0 cannot finish a bucket meanwhile
             step()

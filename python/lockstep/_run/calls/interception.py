@@ -102,11 +102,12 @@ class Interception(Observer):
         self.marks = Marks()
         self.lanes: dict[tuple[Any, str, str], Lane | None] = {}  # by group, kind and device
         self.sums: list[Sums] = []
+        self.spanning: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
         self.passes = Passes(self.marks, self.sums, self._end_step)
         self.in_flight: set[tuple[Lane, torch.device]] = set()  # those of this step's Works
         self.batching: set[Any] = set()  # the groups whose backend defers all calls
         self.operators = functional.Operators(self)
-        self.compresses = self.has_lanes = self.is_installed = False
+        self.compresses = self.has_lanes = self.has_nodes = self.is_installed = False
         self.on_step: Callable[[int], None] = lambda _: None  # if there is no optimizer
 
     def install(self) -> None:
@@ -116,7 +117,7 @@ class Interception(Observer):
         self.has_lanes = self.compresses or bool(options.lossless)
         if len(self.context.groups.everyone) == 1 or not (self.has_lanes or options.measures):
             return
-        self.is_installed = True
+        self.is_installed, self.has_nodes = True, len(set(self.context.nodes())) > 1
         for name in METHODS:
             with contextlib.suppress(AttributeError):  # releases differ in their names
                 patches.install(f"{patches.GROUP}.{name}", functools.partial(self._method, name))
@@ -183,14 +184,27 @@ class Interception(Observer):
         if not context.groups.has_torch_ranks():
             return None
         if kind == WEIGHTS:
-            nodes = {context.nodes()[each] for each in dist.get_process_group_ranks(group)}
-            is_wanted = context.options.lossless and len(nodes) > 1
+            is_wanted = context.options.lossless and self._spans_nodes(group)
             return Gathers(context, group, self.marks) if is_wanted else None
         # A script's own DDP hook has chosen its own format, and sends from callbacks.
         if not self.compresses or any(map(torch_private.ddp_comm_hooks, ddp.alive(self.models))):
             return None
         self.sums.append(Sums(context, group, self.marks, kind))
         return self.sums[-1]
+
+    def _spans_nodes(self, group: Any) -> bool:
+        if group not in self.spanning:
+            nodes = self.context.nodes()
+            ranks = dist.get_process_group_ranks(group)
+            self.spanning[group] = len({nodes[each] for each in ranks}) > 1
+        return self.spanning[group]
+
+    def _is_counted(self, group: Any) -> bool:
+        """Returns whether a group uses the job's slowest link, which is between nodes if it has
+        several."""
+        is_known = group in torch_private.group_names() and self.context.groups.has_torch_ranks()
+        is_local = is_known and self.has_nodes and not self._spans_nodes(group)
+        return bool(group.size() > 1 and not is_local)
 
     def kind_of(self, call: Call) -> str:
         """Returns the kind of a call's bytes. Unless a lane has observed it, that follows from its
@@ -206,7 +220,7 @@ class Interception(Observer):
 
     def run(self, call: Call, lane: Lane | None, backend: Backend, kind: str = "") -> Any:
         """Collective. Returns the Work of the call, from its lane or else from `backend`."""
-        if self.ledger.is_counting and call.tensors and call.group.size() > 1:
+        if self.ledger.is_counting and call.tensors and self._is_counted(call.group):
             source = f"{call.collective} in {call.line}"
             call.entry = self.ledger.add(kind or self.kind_of(call), source, call.exact_bytes)
         work = None
