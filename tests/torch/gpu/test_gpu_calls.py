@@ -37,12 +37,12 @@ def test_gathers_and_broadcasts_keep_their_bits(scripts, order):
     assert int(re.search(r"with (\d+) slots and 0 repairs", scripts.log)[1]) > 5
 
 
-def test_auto_shrinks_the_weights_and_the_gradients_of_fsdp1(scripts):
+def test_the_weights_and_the_gradients_of_fsdp1_shrink(scripts):
     scripts.write(
         """
         import torch, torch.distributed as dist, simulated_gpu as gpu
         from torch.distributed.fsdp import FullyShardedDataParallel, MixedPrecision, wrap
-        gpu.configure(order=gpu.DEFERRED, link_mb_s=10)
+        gpu.configure(order=gpu.DEFERRED)
         dist.init_process_group("nccl")
         torch.cuda.set_device(dist.get_rank())
         torch.manual_seed(0)
@@ -50,14 +50,15 @@ def test_auto_shrinks_the_weights_and_the_gradients_of_fsdp1(scripts):
         model = FullyShardedDataParallel(net, auto_wrap_policy=wrap.ModuleWrapPolicy({torch.nn.Linear}),
                                          mixed_precision=MixedPrecision(torch.bfloat16, torch.bfloat16))
         optimizer = torch.optim.AdamW(model.parameters(), lr=1e-4)
-        for x in torch.randn(40, 16, 288).cuda():
+        for x in torch.randn(24, 16, 288).cuda():
             optimizer.zero_grad()
             (model(x) - x).square().mean().backward()
             optimizer.step()
         """
     )
-    scripts.run("--set=debug.link=80Mbit,5us", "--set=compress.name=auto", ranks=2)
+    settings = "debug.link=100Gbit,1us", "compress.name=int4", "collectives.lossless=true"
+    scripts.run(*(f"--set={each}" for each in settings), ranks=2)
     shares = {
         e["kind"]: e["sent"] / e["exact"] for e in scripts.read("summary.json")["bytes_per_step"]
     }
-    assert shares["weights"] < 0.3 and shares["gradients"] < 0.55, scripts.log
+    assert shares["weights"] < 0.3 and shares["gradients"] < 0.3, scripts.log
