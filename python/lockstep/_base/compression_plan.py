@@ -47,7 +47,7 @@ class CompressionPlan(NamedTuple):
     rounds_per_hop: bool = False  # allreduce.name has selected an algorithm such as the ring
     has_rms: bool = True  # the normalised format keeps a running RMS
     finer: Mapping[str, str] = {}  # the tensors that `auto` holds at a finer level than `name`
-    parts: int = 0  # the most in which `auto` wants the gradients sent, or 0
+    parts: int = 0  # the most transfers per step that `auto` allows for the latency; 0: no limit
 
     @property
     def label(self) -> str:
@@ -86,12 +86,12 @@ class CompressionPlan(NamedTuple):
         return sent / (width * total) if total else 1, sum(count for count, size in sizes if size)
 
     def part_values(self, tensors: Iterable[Tensor]) -> int:
-        """Returns the fewest values that are worth a part of their own."""
+        """Returns the values per transfer if the tensors are sent in `parts`, or 0 without any."""
         return sum(each.numel() for each in tensors) // self.parts if self.parts else 0
 
     def bucket_settings(self, tensors: Iterable[Tensor], usual_mib: float) -> dict[str, float]:
         """Returns the library's settings for buckets of `usual_mib`, or for larger parts."""
-        mib = self.part_values(tensors) * 4 / 2**20
+        mib = self.part_values(tensors) * 4 / 2**20  # the buckets are fp32
         first = {"exchange.first_bucket_mib": mib} if mib > FIRST_BUCKET_MIB else {}
         size = max(mib, usual_mib)
         return first if size == BUCKET_MIB else {**first, "exchange.bucket_mib": size}

@@ -220,7 +220,7 @@ class Group:
         return sums.tolist()
 
     def agrees_on(self, value: int) -> bool:
-        """Returns whether all ranks have the same small value, so that its variance is zero."""
+        """Returns whether all ranks pass the same small value: their variance is then zero."""
         total, squares = self.sum_integers([value, value**2])
         return total**2 == self.place.size * squares
 

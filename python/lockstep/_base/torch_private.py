@@ -49,6 +49,7 @@ set_cudnn_benchmark: Callable[[bool], None] = torch._C._set_cudnn_benchmark
 
 
 def foreach_norm(tensors: Mapping[str, torch.Tensor], precise: bool = False) -> Sequence[Any]:
+    """Returns the L2 norm of each tensor: in fp32 for fp16, and if `precise` also for bf16."""
     narrow = [torch.float16, torch.bfloat16] if precise else [torch.float16]  # fp16 could overflow
     if any(each.dtype in narrow for each in tensors.values()):
         types = {name: torch.promote_types(e.dtype, torch.float32) for name, e in tensors.items()}

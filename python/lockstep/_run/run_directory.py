@@ -360,7 +360,8 @@ class RunDirectory:
         return self._is_first()
 
     def _is_first(self) -> bool:
-        """Returns True on one rank of the job, or without MPI on one of each host."""
+        """Claims the report of the job's end, and returns whether this rank has won it. One rank of
+        the job wins, or without MPI one per host; all do if the marker cannot be written."""
         node = f"-{job.hosts.arrival.nodes[self.rank]}" if job.hosts else ""
         try:
             Path(self.path, f".reporter-{self.launch}{node}").touch(exist_ok=False)

@@ -46,8 +46,8 @@ class Share(NamedTuple):
 
 
 def _cosines(decoded: Tensor, exact: Tensor) -> Tensor:
-    """Returns the cosine of each row with the true one. It is 0 for a wrong multiple of that, and
-    NaN if it means nothing: a sparse result has no direction, and a sketch has another length."""
+    """Returns the cosine of each decoded row with the true one, or 0 if it is parallel but over 4
+    times too long or short. Otherwise it is NaN if the row is sparse or off by a factor of 2."""
     doublings = (decoded.norm(dim=1) / exact.norm(dim=1)).log2().abs()
     cosines = torch.cosine_similarity(decoded, exact)
     is_multiple = (cosines > PARALLEL) & (doublings > 2)
@@ -103,7 +103,8 @@ class Audit:
 
     @property
     def is_typical(self) -> bool:
-        """Returns whether this step sends the usual bytes. A new exchange first allocates."""
+        """Returns whether this step sends the usual bytes: it is uncompressed, or its exchange is
+        past its first step, which allocates, and has filled its running RMS."""
         has_exchange = bool(self.compressors) and self.steps > self.began
         return not self.plan.label or (has_exchange and self.steps >= self.filled)
 

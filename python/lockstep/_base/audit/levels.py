@@ -192,7 +192,7 @@ class Levels:
         self._propose_rules(dict(sorted(named.items())))
 
     def _propose_rules(self, shares: Mapping[str, Share]) -> None:
-        """Warns once. If later tensors need more rules, a note has all of them."""
+        """Logs compress.rules that keep these tensors exact: first as a warning, then as notes."""
         # Among many tensors, a wildcard stands for the number of a layer.
         names = [re.sub(LAYER_NUMBER, "*", each) if len(shares) > 4 else each for each in shares]
         is_known = self.setting._replace(rules=self.cure).ruled

@@ -49,12 +49,14 @@ class Limits:
         self.explained: set[str] = set()  # the levels at which the log has held tensors
 
     def resume(self, limits: Mapping[str, str], step: int) -> None:
+        """Restores the limits of an earlier launch. Its exact tensors rest from `step` on."""
         self.coarsest.update(limits)
         exact = self.finer_than("int8")
         self.rests = dict.fromkeys(exact, (step + FIRST_REST, FIRST_REST))
         self._explain(dict.fromkeys(exact, "they had too much error before the stop"))
 
     def finer_than(self, level: str) -> dict[str, str]:
+        """Returns the limits, by tensor, that keep more bits than `level`."""
         finer = self.levels[: self.levels.index(level)] if self.coarsest else ()
         return {name: each for name, each in self.coarsest.items() if each in finer}
 

@@ -51,6 +51,7 @@ def optimizers() -> list[Optimizer]:
 
 
 def _is_master_of(parameter: torch.Tensor, other: torch.Tensor) -> bool:
+    """Returns whether `other` is the parameter's copy in a higher precision."""
     is_alike = other.shape == parameter.shape and other.itemsize > parameter.itemsize
     return is_alike and other.detach().to(parameter).equal(parameter.detach())
 

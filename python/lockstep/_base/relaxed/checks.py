@@ -68,7 +68,8 @@ class Checks:
         return torch.cat([*samples, norms * self.scales]).float()
 
     def _changes(self, now: torch.Tensor, earlier: torch.Tensor) -> torch.Tensor:
-        """Returns the sign of each change. Another device or type may round a norm differently."""
+        """Returns the sign of each change between two fingerprints. Only the norms, which come
+        last, have a tolerance, because another device or type may round them differently."""
         tolerance = ROUNDING * now
         tolerance[: -len(self.parameters)] = 0
         return (now - earlier).sign() * ((now - earlier).abs() > tolerance)

@@ -125,9 +125,10 @@ class Links(abc.ABC):
         return self.lanes * self.groups != self.ranks
 
     def _average_by_ranks(self, flat: torch.Tensor) -> None:
+        """Averages over the groups in place, and weights each group by its number of ranks."""
         if not self.is_unequal:
             return self.average_across(flat)
-        # In this order, a count that all groups share stays an integer.
+        # Dividing last keeps an integer that is equal in all groups, such as a step count, exact.
         self.average_across(flat.mul_(self.members * self.groups))
         flat.div_(self.ranks)
 

@@ -104,7 +104,8 @@ class Rules:
     def join_averages(self, barrier: OptionalBarrier, timeout_s: float, once: bool = False) -> None:
         """Takes part in the synchronisations that other ranks request, until all ranks wait.
 
-        A rank calls it before it blocks, because rank 0 may be about to save.
+        A rank calls it before it blocks, because rank 0 may be about to save. With `once`, it
+        answers a single request and returns.
         """
         own = {each.label: each for each in self if each.uses(barrier)}
         with barrier.turn() as has_turn:

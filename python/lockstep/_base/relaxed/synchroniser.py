@@ -99,7 +99,7 @@ class Synchroniser:
         return barrier is self.barrier and self.links.is_open()
 
     def synchronise(self, reason: Reason) -> None:
-        """Synchronises if all ranks come. It does nothing if a signal has interrupted it."""
+        """Synchronises if all ranks come. A nested call, from a signal handler, does nothing."""
         with self.barrier.turn() as has_turn:
             if has_turn and self.links.is_open():
                 self.participate(reason, current_line() if reason is Reason.READ else "")
@@ -242,7 +242,7 @@ class Synchroniser:
         return has_differed
 
     def _warn_if_frequent(self, line: str) -> None:
-        """Records an average, and warns if those for reads defeat the rule."""
+        """Records an average for a read at the script's `line`, and warns if those are frequent."""
         period, earlier = self.rule.period, self.averaged_at.get(line, [])
         last = self.averaged_at[line] = sorted({*earlier, self.steps})[-FREQUENT_AVERAGES:]
         is_often = len(last) == FREQUENT_AVERAGES and last[-1] - last[0] <= (len(last) - 1) * period

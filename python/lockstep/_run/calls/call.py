@@ -124,8 +124,8 @@ class Call:
         return len(self.wholes) == len(self.parts)
 
     def rows(self, index: int) -> Sequence[Tensor]:
-        """Returns a whole's part of each rank, or the whole itself in an all-reduce. They are
-        copies if it is not contiguous."""
+        """Returns each rank's part of `wholes[index]`, as copies if that is not contiguous. An
+        all-reduce or a broadcast has one row, the whole itself."""
         whole = self.wholes[index]
         if not isinstance(whole, Tensor):
             return [each.data for each in whole]

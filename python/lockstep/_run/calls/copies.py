@@ -98,7 +98,7 @@ class Copies:
         self.slots = self.round = self.sent = self.repairs = 0
 
     def end_round(self, keeps: bool) -> None:
-        """Drops the copies that are no longer used, or all. All members do that alike."""
+        """Drops the copies that are long unused, or all unless it `keeps`. All members do so."""
         self.round += 1
         oldest = self.round - UNUSED_ROUNDS if keeps else self.round
         self.room += sum(len(each.data) for each in self.own.values() if each.used < oldest)
@@ -202,7 +202,7 @@ class Copies:
         return results
 
     def _repair(self, results: Mapping[int, Tensor], sizes: Sequence[int]) -> None:
-        """Collective. Sends the sources that have a size again, and whole."""
+        """Collective. Resends all bytes of each source whose entry in `sizes` is not 0."""
         self.repairs += 1
         for source, whole in self._deliver(results[self.rank], sizes).items():
             if len(whole):

@@ -96,6 +96,7 @@ class Gathers(Lane):
         ranks = groups.hosts.count(groups.hosts[groups.world.place.rank])
         limit = c_int64(int(self.context.options.memory_gib * 2**30))
         call_private("free_memory", limit, ranks, byref(free))
+        # Each rank of the node holds copies of several sources, in each lane.
         claims = ranks * len(self.copies.held) * len(self.context.gathers)
         own = int(MEMORY_SHARE * max(free.value, 0)) // claims
         self.copies.room = min(self.deciders.gather_integers(own, "room for copies"))

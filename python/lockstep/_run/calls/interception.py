@@ -90,7 +90,8 @@ def _is_training_thread() -> bool:
     """Returns whether this thread's calls have the same order among those of the training on all
     ranks. That holds for autograd and for callbacks, but not for an asynchronous checkpoint."""
     name = threading.current_thread().name
-    return is_script_thread() or name.startswith("Dummy-") or name == WORKER_NAME
+    is_started_by_cpp = name.startswith("Dummy-")  # as autograd's threads are
+    return is_script_thread() or is_started_by_cpp or name == WORKER_NAME
 
 
 class Interception(Observer):
@@ -154,7 +155,7 @@ class Interception(Observer):
             self.on_step(marks.steps)
 
     def lane_of(self, group: Any, collective: str, wholes: Any) -> Lane | None:
-        """Counts a call in its lane, and returns that if it wants to see the call."""
+        """Counts a call in its lane and returns the lane, or None if there is no active one."""
         tensors = tensors_in(wholes)
         if not _is_large_and_dense(tensors) or group in self.batching:
             return None

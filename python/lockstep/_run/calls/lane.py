@@ -20,9 +20,9 @@ from .call import Call
 
 LARGE_BYTES = 8192  # a smaller call costs mostly latency
 RECURRING_STEPS = 3
-# The gap between two attempts to begin doubles up to this many calls. Once this fraction of all
-# calls so far is larger, it is the gap, so that attempts stay rare in a lane that never recurs.
-MOST_GAP = 64
+MOST_GAP = 64  # the gap between two attempts to begin doubles up to this many calls
+# The gap is at least calls / GAP_DIVISOR, so that attempts stay rare in a lane that never recurs.
+GAP_DIVISOR = 64
 # On a fast link, `auto` times this many rounds, and then leaves the calls alone for much longer.
 TIMED_ROUNDS, IDLE_ROUNDS = 12, 400
 
@@ -52,7 +52,7 @@ class Lane:
         self.timed_rounds = 0
 
     def enter(self, call: Call) -> None:
-        """Collective. Precedes each call from `wakes` on."""
+        """Collective. Precedes each call from `wakes` on, and begins or ends a round if due."""
         if not self.period:
             self.counts[self.marks.steps] = self.counts.get(self.marks.steps, 0) + 1
             if self.calls == self.due:
@@ -72,7 +72,7 @@ class Lane:
         """Collective. If the calls recur on all members, the rounds begin with the next step. No
         call is then in flight at their ends, where it would delay the decisions."""
         self.counts = dict(list(self.counts.items())[-RECURRING_STEPS:])
-        *_, last, current = 0, *self.counts.values()
+        *_, last, current = 0, *self.counts.values()  # the calls of the last and of this step
         own = [1, last, current] if len(self.counts) == RECURRING_STEPS else [0, 0, 0]
         sums = torch.tensor(own, dtype=torch.int64, device=device)
         dist.all_reduce(sums, group=self.group)
@@ -81,7 +81,7 @@ class Lane:
             self.period = last
             self.due = self.wakes = self.calls + (1 - current) % last
         else:
-            self.due += max(min(self.calls, MOST_GAP), self.calls // MOST_GAP)
+            self.due += max(min(self.calls, MOST_GAP), self.calls // GAP_DIVISOR)
 
     def idle_rounds(self) -> int:
         """Returns how many rounds to skip after this one, because the link is fast."""

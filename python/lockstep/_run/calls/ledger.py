@@ -73,7 +73,7 @@ class Ledger:
         return next((each.source for each in self.entries if each.kind == kind), "")
 
     def is_only(self, source: str) -> bool:
-        """Returns whether all other sources are negligible, as before the first count."""
+        """Returns whether all other sources are negligible, or no step has been counted yet."""
         others = sum(each.sent for each in self.entries if each.source != source)
         return others <= NEGLIGIBLE * sum(each.sent for each in self.entries)
 

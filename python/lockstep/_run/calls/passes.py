@@ -55,6 +55,8 @@ class Passes:
         marks.passes, marks.events, marks.has_gradients = marks.passes + 1, marks.events + 1, True
 
     def _hooks(self, roots: Any) -> list[tuple[Tensor | None, Callable[[Tensor], None]]]:
+        """Returns the parameters and their gradient hooks for a backward pass from `roots`: those
+        of an observation, and in the outermost pass those of the witnesses of compressed sums."""
         hooks: list[tuple[Tensor | None, Callable[[Tensor], None]]] = []
         if is_capturing() or torch_private.compiles_backward():
             return hooks

@@ -147,7 +147,8 @@ class Provenance(torch_private.TorchDispatchMode):
             yield inner, self.regions.read(source)
 
     def _runs(self, name: str, first: Any, second: Any = None) -> list[Run]:
-        """Returns the runs of the result of an elementwise operator."""
+        """Returns the runs of the result of an elementwise operator, or [] if it is unknown. They
+        survive a scalar factor, and the addition of zeros or of the same runs."""
         left, right = (
             self.regions.read(each) if isinstance(each, Tensor) else [] for each in (first, second)
         )

@@ -83,6 +83,7 @@ def _are_known(runs: Sequence[Run], size: int) -> bool:
 
 
 def _span(tensor: Tensor) -> tuple[int, int]:
+    """Returns the range of storage elements from a tensor's first value to past its last."""
     extent = sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride()))
     start = int(tensor.storage_offset())
     return start, start + extent + 1

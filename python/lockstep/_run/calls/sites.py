@@ -44,7 +44,7 @@ def _starts(runs: Sequence[Run]) -> list[int]:
 
 
 def gradients_in(call: Call, provenance: Provenance, least: int) -> Found:
-    """Returns the segments with at least this many values in which each row has a gradient."""
+    """Returns the segments of at least `least` values whose rows all hold a matrix's gradient."""
     found: Found = {}
     for index, part in enumerate(call.parts):
         rows = [provenance.regions.read(each) for each in call.rows(index)]

@@ -60,7 +60,7 @@ class Sums(Lane):
 
     @property
     def is_observing(self) -> bool:
-        """A lane whose calls have ended never completes its observation."""
+        """Returns whether an observation is running. It lapses if the calls of the lane stop."""
         return self.observed > 0 and self.marks.steps - self.last_step <= RECORDED_ROUNDS
 
     def begin(self) -> None:
@@ -99,7 +99,8 @@ class Sums(Lane):
         return 0
 
     def _is_observation_due(self, average: Average) -> bool:
-        """Collective."""
+        """Collective. Returns whether to observe again: at `next_observation`, or sooner if any
+        member has had unexpected calls for `patience` rounds in a row."""
         if self.rounds < self.next_observation and self.rounds % self.patience == 0:
             if any(average.group.sum_integers([self.rounds - self.usual_round >= self.patience])):
                 self.next_observation, self.patience = 0, 2 * self.patience
@@ -165,7 +166,7 @@ class Sums(Lane):
                 self.context.note_once(f"compression leaves out {text}")
 
     def _give_up(self, average: Average) -> int:
-        """Collective. Frees everything until the next observation."""
+        """Collective. Frees everything, and returns the rounds to skip until a new observation."""
         average.choice.note = ""
         average.release()
         self.average = self.choice = None
@@ -232,7 +233,7 @@ class Sums(Lane):
         return NO_SITE
 
     def _is_usable(self, call: Call) -> bool:
-        """Returns whether the kernels can work on this rank's tensors in place."""
+        """Returns whether the kernels can work on this rank's tensors in place, and send them."""
         tensors = (*call.tensors, *call.parts)
         first = tensors[0]
         is_alike = all(e.is_contiguous() and e.dtype == first.dtype for e in tensors)

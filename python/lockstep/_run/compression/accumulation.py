@@ -28,11 +28,12 @@ class Increments:
         self.work: Any = None
 
     def subtract(self, gradients: Mapping[str, Tensor]) -> None:
+        """Chooses c for each gradient, once per pass, and subtracts c * base in place."""
         for name, each in gradients.items():
             if name in self.bases and name not in self.own:
                 difference = each - self.bases[name]
-                smaller, larger = foreach_norm({"difference": difference, "sum": each})
-                self.own[name] = smaller < larger
+                difference_norm, sum_norm = foreach_norm({"difference": difference, "sum": each})
+                self.own[name] = difference_norm < sum_norm
                 torch.where(self.own[name], difference, each, out=each)
 
     def start(self) -> None:

@@ -328,8 +328,8 @@ class Average:
             self.increments = Increments(self._sum, self.ranks.size)
 
     def _begins_step(self) -> bool:
-        """Collective. Returns whether this pass counts as one of compress.exact_steps. Accumulating
-        passes do not, unless the script updates its weights without an optimizer."""
+        """Collective. Returns whether this pass counts as one of compress.exact_steps: the first
+        after each optimizer step does, and every pass if no rank has an optimizer (step -1)."""
         if not (self.levels.exact_steps and self.levels.feeds_optimizer):
             return True
         own = self.context.directory.step if self.context.directory.step or optimizers() else -1
@@ -368,7 +368,8 @@ class Average:
 
     @property
     def may_encode_itself(self) -> bool:
-        """Returns whether the owner may apply the settings of an encoding without an exchange."""
+        """Returns whether the owner may apply the settings of an encoding without an exchange: a
+        reduce-scatter does, and the owners without a `source` (rules and lanes) may."""
         return self.scatters or not self.meter.source
 
 

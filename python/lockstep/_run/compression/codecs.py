@@ -29,8 +29,9 @@ VANISHED = 1e-6
 
 
 def share_size(values: int) -> int:
-    """Returns the padded size of a rank's share. A small one is not worth aligning."""
-    multiple = BLOCK * (ALIGNED_ROWS if values > 32 * ALIGNED_ROWS * BLOCK else 1)
+    """Returns the values of a rank's share, padded to blocks, and if large to ALIGNED_ROWS."""
+    is_padding_cheap = values > 32 * ALIGNED_ROWS * BLOCK  # it adds at most 1/32
+    multiple = BLOCK * (ALIGNED_ROWS if is_padding_cheap else 1)
     return values + -values % multiple
 
 

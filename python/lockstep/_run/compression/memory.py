@@ -14,17 +14,18 @@ SPARE_SHARE = 0.05
 
 
 def _state_bytes(plan: CompressionPlan, compressor: str) -> int:
-    """Returns the bytes per value of a running RMS or a residual."""
+    """Returns the bytes per value of a running RMS or a residual: 2 for the integer formats."""
     settings = plan.on_device.get(compressor, {"feedback": True})
     if not (settings.get("normalise") or settings.get("feedback")):
         return 0
-    return 2 if compressor.startswith("int") else 8  # the integer formats store 16 bits
+    return 2 if compressor.startswith("int") else 8  # at most an old and a new residual in fp32
 
 
 def lack_of_gpu_memory(
     plan: CompressionPlan, parameters: Tensors, has_state: bool, has_bases: bool
 ) -> str:
-    """Returns why that state and the bases of accumulation.py do not fit, or an empty string."""
+    """Returns why the payloads do not fit, or an empty string. `has_state` adds the state of a new
+    exchange, and `has_bases` the copy of the gradients that accumulation.py keeps."""
     needed, local = 0, []
     for name, each in parameters.items():
         shard = each.to_local() if hasattr(each, "to_local") else each

@@ -35,19 +35,20 @@ class Meter:
         self.ranks.restart_count()
 
     def add_exact(self, size: int) -> None:
-        """Adds the size of a reduce-scatter whose work the exchange has done."""
+        """Counts a transfer as it would be without compression. `size` is the bytes of the whole
+        input of a reduce-scatter; an all-reduce counts as two of those."""
         self.exact_bytes += size
 
     def enter(self, tensors: Sequence[Tensor], is_halved: bool, compresses: bool) -> None:
-        """Enters a transfer in the ledger. If it `is_halved`, the backend has a reduce-scatter,
-        which sends half the bytes of an all-reduce."""
+        """Enters the gradients in the ledger. `is_halved` means that their exact transfer is a true
+        reduce-scatter, which sends half the bytes of an all-reduce."""
         if self.context.ledger.is_counting and self.source:
             half = self.ranks.scatter_bytes(sum(each.nbytes for each in tensors))[0]
             exact = half if is_halved else 2 * half
             counted = half if compresses and self.scatters else exact
             entry = self.context.ledger.add(GRADIENTS, self.source, exact, counted)
             if compresses:
-                entry.share = lambda: self.share() or 1
+                entry.share = lambda: self.share() or 1  # it is known only after the transfer
 
     def share(self) -> float:
         """Returns the share of the uncompressed bytes that has been sent, or 0 if it is unknown."""
@@ -74,12 +75,13 @@ class Meter:
         self.reported = share
         text = f"{plan.label} sends {100 * share:.3g} % of the bytes of "
         text += "FSDP's reduce-scatter" if self.scatters else "an uncompressed all-reduce"
+        slowest_link_share = share
         if len(ranks.stages) > 1 and ranks_per_node(ranks.hosts):  # a rank stands for its node
-            share = ranks.sent_off_node / ranks.scatter_bytes(self.exact_bytes)[1]
-            text += f", and {100 * share:.3g} % of its minimum traffic between nodes"
+            slowest_link_share = ranks.sent_off_node / ranks.scatter_bytes(self.exact_bytes)[1]
+            text += f", and {100 * slowest_link_share:.3g} % of its minimum traffic between nodes"
         if is_filling:
             text += f", because its first {plan.fill_steps} steps send 16 bits"
-        elif share >= NO_SAVING and not plan.finer:
+        elif slowest_link_share >= NO_SAVING and not plan.finer:
             text = (
                 f"warning: {text}, so it saves nothing; 1-D tensors and those below "
                 "compress.min_elements are never compressed, and a low-rank compressor needs "

@@ -150,6 +150,7 @@ class Ranks:
         shares: Mapping[int, torch.Tensor],
         places: Mapping[int, torch.Tensor],
     ) -> None:
+        """Sends each peer its share and receives into its place, in one batch of transfers."""
         transfers: list[dist.P2POp] = []
         for peer in peers:
             if peer == self.rank:

@@ -64,8 +64,8 @@ def reduce_columns(
     factor: float,
     sizes: Mapping[str, int] | None = None,
 ) -> None:
-    """Collective. Sends each input with its own compressor, and exactly if the audit does not know
-    it. `sizes` can exclude the padding."""
+    """Collective. Writes `factor` times this rank's row of each input's sum to its output. Inputs
+    that the audit does not know stay exact. `sizes` has their numbers of values without padding."""
     plan, ranks, audit = average.plan, average.ranks, average.audit
     groups = collections.defaultdict(list)
     for name in inputs:

@@ -51,5 +51,5 @@ def rotate(blocks: Tensor) -> Tensor:
 
 @functools.lru_cache(maxsize=None)
 def rotation(device: torch.device) -> Tensor:
-    """Returns SIDE times the matrix of rotate(), which is faster. Its entries are 1 and -1."""
+    """Returns SIDE times the matrix of rotate(), all 1 or -1; a GEMM with it is faster."""
     return rotate(torch.eye(BLOCK, dtype=torch.float32, device=device)).mul_(SIDE)

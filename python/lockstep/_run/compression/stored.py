@@ -64,7 +64,8 @@ class Stored(Observer):
         self.has_state = is_own and any(world.allgather_object(self.source is not None))
 
     def _read_choices(self) -> dict[str, Any]:
-        """Returns those of this run, or moves those of a repeated command's stopped run here."""
+        """Returns the stored choices of `auto`, or {}. The file of a stopped run, which a repeated
+        command finds in an earlier run directory, is first moved here."""
         with contextlib.suppress(OSError, ValueError, TypeError):
             if stopped := self.directory.left_at_stop(STOPPED_COMPRESSORS_FILE):
                 stopped.replace(self.choices_path)

@@ -333,9 +333,8 @@ def _gains_over_gloo(options: Options, groups: Groups) -> bool:
     Without MPI, it would only send the same bytes through Gloo. Between single ranks on Ethernet,
     MPI polls its sockets, which takes time from the backward pass if there is no spare core.
     """
-    if without("collectives", without("run", options.settings)).items() - {
-        ("compress.name", "auto")
-    }:
+    settings = without("collectives", without("run", options.settings))
+    if settings.items() - {("compress.name", "auto")}:  # all others need the backend
         return True
     if options.uses_store:
         return False

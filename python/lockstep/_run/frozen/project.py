@@ -127,7 +127,8 @@ def imported_files(command: list[str]) -> dict[str, Source]:
     files = {main: read_source("", main) or Source.of("", b"")} if main else {}
     text = (files[main].content or b"") if main else f"import {command[1]}.__main__".encode()
     sys.path.insert(0, home)
-    local = StaticImports(os.path.join(home, "-"), os.getcwd(), {}, lambda *_: None, False)
+    script = os.path.join(home, "-")  # a placeholder in the script's directory
+    local = StaticImports(script, os.getcwd(), {}, choose=lambda *_: None, prefers_kept=False)
     local.scan(text)
     sys.path.remove(home)
     return files | {key_of(path): source for path, source in local.used.items()}

@@ -113,7 +113,7 @@ class Agent:
         may_restart = is_elastic or self.max_restarts > 0
         if not (lacks_rendezvous and may_restart):
             return False
-        # If another host's store has been replaced since, this host has met one that was ending.
+        # A new token shows that this host had joined the store of an attempt that was ending.
         return bool(self.token) and not self.serves and self._read_token() != self.token
 
     def _read_token(self) -> str:
@@ -130,7 +130,7 @@ class Agent:
         ending = self.token if run and not self.serves else ""
         self.file.write_text(json.dumps(dict(run=run or self.earlier.get("run"), ending=ending)))
         os.environ[RELAUNCH] = str(restarts)
-        os.closerange(3, 4096)
+        os.closerange(3, 4096)  # all but the standard streams, so that the store's port is free
         os.execv(sys.executable, [sys.executable, *sys.argv])
 
     def _exit(self, code: int, is_regular: bool = False) -> NoReturn:
@@ -205,12 +205,13 @@ class Agent:
         def refuse() -> NoReturn:
             raise HostsChanged
 
-        def meet_once() -> Any:
+        def meet_once() -> Any:  # torchrun's agent asks again only if the hosts have changed
             handler.next_rendezvous = refuse
             with sockets.kept_alive():
                 return meet()
 
         def count_while_running() -> int:
+            """Returns the number of waiting hosts, or 0 once the ranks are ending anyway."""
             try:
                 return 0 if "reason" in self._facts() else int(count_waiting())
             except Exception:  # the ranks notice a lost host, and agree on their exit code
@@ -246,7 +247,8 @@ class Agent:
             self._exit(error.status)
 
     def _call_roll(self, patience: Patience, parameters: Any, number: int) -> None:
-        """Names the hosts that do not arrive, for which torchrun's agent waits in silence."""
+        """Reports the hosts that do not arrive, for which torchrun's agent waits in silence. It
+        also sets or reads the store's token. `number` is this host's --node-rank."""
         assert self.endpoint is not None
         # The agent reports a lost store.
         with contextlib.suppress(RuntimeError), self._ending_on_error():

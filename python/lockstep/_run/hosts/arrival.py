@@ -33,7 +33,8 @@ DEFAULT_PORT = 29500  # torchrun's
 ARRIVE_WITHIN_S = 900  # torchrun's
 WARN_AFTER_S = 20
 STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
-PROBE_S = 5
+PROBE_S = 5  # the timeout of one attempt to connect
+STOP_GRACE_S = 5  # ranks that all arrive within this time handle a stop signal together
 SAME_COMMAND = "start the same command on each host, with its own number and the first's address"
 COMPARED = "steps", "cpu_backend", "measures", "on_nonfinite", "memory_stop", "on_restart"
 
@@ -75,7 +76,7 @@ class Patience:
         return time.monotonic() - self.began
 
     def pause(self, missing: str, hint: str = SAME_COMMAND) -> None:
-        """Sleeps briefly. Raises LockstepError after the time limit."""
+        """Sleeps briefly, or after the time limit raises LockstepError with the text `missing`."""
         waited_s = self.waited_s
         if waited_s > self.limit_s:
             raise LockstepError(f"{missing} within {self.limit_s:g} s", hint, COMMUNICATION)
@@ -92,7 +93,7 @@ class Patience:
 
 
 def absent(kind: str, hosts: list[str | None]) -> str:
-    """Describes the ranks or nodes that have no host yet."""
+    """Describes the ranks or nodes (`kind`) whose entry in `hosts` is still None."""
     missing = [str(index) for index, host in enumerate(hosts) if host is None]
     if not missing:
         return f"another process has this {kind}'s number, and has not left"
@@ -103,8 +104,8 @@ def absent(kind: str, hosts: list[str | None]) -> str:
 
 class RankPatience(Patience):
     def pause(self, missing: str, hint: str = SAME_COMMAND) -> None:
-        # cli/run.cpp has blocked these signals. If all ranks arrive soon, they stop together.
-        if self.waited_s > PROBE_S and signal.sigpending() & STOP_SIGNALS:
+        """Also exits after the grace period if a stop signal is pending; cli/run.cpp blocks it."""
+        if self.waited_s > STOP_GRACE_S and signal.sigpending() & STOP_SIGNALS:
             sys.exit(STOPPED)
         super().pause(missing, hint)
 

@@ -38,6 +38,8 @@ Outcome = dict[str, Any]  # fields of outcome.json
 
 
 def _heartbeat_timeout_s(deadline_s: float) -> int:
+    """Returns how long a host may be silent, or 0 for no limit. The range is that of
+    comm/failure/mpi_heartbeat.cpp."""
     default_s = max(3, int(min(SILENT_FOR_S, deadline_s)))
     text = os.environ.get("LOCKSTEP_HEARTBEAT_TIMEOUT") or str(default_s)
     if not text.isdecimal() or not (int(text) == 0 or 3 <= int(text) <= 86400):

@@ -18,6 +18,7 @@ def descriptors() -> set[int]:
 
 
 def _sockets(numbers: Iterable[int]) -> Iterator[socket.socket]:
+    """Yields a temporary duplicate of each open socket. The family and type are placeholders."""
     for number in numbers:
         with contextlib.suppress(OSError), socket.fromfd(number, socket.AF_INET6, 1) as found:
             yield found

@@ -65,7 +65,7 @@ class RuleState(Observer):
             )
 
     def _copy_of_first_disk(self, stop: Stop) -> Path:
-        """Collective. Returns where this rank finds the file that rank 0 has stored."""
+        """Collective. Copies rank 0's stored state to the other disks; returns this rank's path."""
         disks = self.directory.disks
         own = self.source if disks.keeper == 0 else self.path
         size = self.world.broadcast_object(self.source.exists() and self.source.stat().st_size)

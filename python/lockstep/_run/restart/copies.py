@@ -88,7 +88,7 @@ class Copies:
         return name in self.own[store] and self.own[store][name].serves_as(self.wanted[name])
 
     def _lacks(self, name: str) -> bool:
-        """Returns whether the place needs this file. A host may keep logs of its own in a save."""
+        """Returns whether store 0, not the mirror, needs this file. A host keeps its own logs."""
         is_own_log = is_log_or_media(name) and self.offers.path_of(name).exists()
         return not (self._has(0, name) or (is_own_log and self._is_in_the_way(name)))
 
@@ -152,7 +152,8 @@ class Copies:
         return Plan(direct + received, mirrored)
 
     def _agree(self, acts: bool) -> list[Plan]:
-        """Collective. Returns the plan of each rank, or raises the first one's problem."""
+        """Collective. Returns the plan of each rank, which is empty unless it `acts` for its disk.
+        Raises the first problem of any plan."""
         try:
             plan = self._plan() if acts else Plan()
         except OSError as error:

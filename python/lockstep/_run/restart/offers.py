@@ -150,7 +150,8 @@ class Offers:
         return Finder(self.place, self.record, is_named=bool(self.options.checkpoints))
 
     def _adjust(self, store: int, root: str, candidate: Candidate) -> Candidate | None:
-        """Implements Finder.adjust()."""
+        """Returns the candidate with the files that other stores have of it, and any missing shard.
+        Returns None if --start-from has set it aside."""
         name = self.name_of(candidate.path, root)
         listed = self.stores[store].saves.get(name)
         if listed and listed.launch.number < self.set_aside_before:
@@ -183,7 +184,8 @@ class Offers:
 
         def warnings_about(checkpoint: Candidate) -> list[str]:
             run = self.ledger.launch_of(checkpoint.files[0]).run
-            is_of_run = self.stores[store].saves and run and run == self.last_run
+            has_left_disk = bool(self.stores[store].saves)  # otherwise _list() lists nothing
+            is_of_run = has_left_disk and run and run == self.last_run
             if is_of_run and record.command in ([], options.command):
                 return []  # another host may have recorded the save
             return origin_warnings(checkpoint, options.command, record, records_beside(self.run))
@@ -217,7 +219,7 @@ class Offers:
     def _later(self, first: Offer, second: Offer) -> Offer:
         """Returns the offer to resume from, which is the first if both are equally good."""
         for new, old in (first, second), (second, first):
-            # A launch that has had the one has saved the other, even if it has reset its counters.
+            # `new` wins if its launch also had the disk of `old`, even after a reset of counters.
             if old.launch.number < new.launch.number == self.stores[old.store].joined:
                 return new
         order = order_of(second.counters, first.counters)

@@ -101,7 +101,8 @@ def _version(name: str, file: File, ledger: Ledger, keeper: int) -> Version:
 
 
 def _is_better(version: Version, known: Version) -> bool:
-    """Returns whether it is of a later launch, or an original instead of a copy."""
+    """Returns whether `version` replaces `known`: its counters are not behind, and it is of a later
+    launch, or the original of the same launch where `known` is a copy."""
     if order_of(version.counters, known.counters) == Order.BEHIND:
         return False
     if version.launch.number != known.launch.number:

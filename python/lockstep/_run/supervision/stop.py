@@ -154,7 +154,7 @@ class Stop:
                 arrived_at, latest = self.latest_signal()
                 number = max(signal.sigpending() & {*SIGNALS, signal.SIGINT}, default=0)
                 number = latest if arrived_at > since else number
-                own = -1 if has_ended.wait(LOOK_EVERY_S) else number
+                own = -1 if has_ended.wait(LOOK_EVERY_S) else number  # 0: busy, with no signal
                 highest = max(self.groups.control.gather_integers(own, "the wait for a copy"))
                 if highest < 0:
                     return

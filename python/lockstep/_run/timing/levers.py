@@ -63,7 +63,7 @@ def _for_ddp(context: Context, is_on_gpu: bool, takes_rule: bool) -> list[str]:
 
 
 def _for_largest_kind(context: Context, kind: str) -> list[str]:
-    """Returns the advice for bytes that neither DDP nor FSDP2 sums."""
+    """Returns the advice if most bytes are of this `kind`, and neither DDP nor FSDP2 sums them."""
     options, has_nodes = context.options, len(set(context.nodes())) > 1
     if kind == GRADIENTS:
         return [] if options.compression.label else [AUTO]
