@@ -44,7 +44,7 @@ struct Calibration {
 
 /// Empty if `folder` has no calibration.json. Throws Fault::config if the file is invalid.
 [[nodiscard]] Calibration read_calibration(const std::string& folder);
-/// Each link from the largest measurement that has it; none without any.
+/// Takes each link from the measurement with the most ranks that has it. Empty without measurements.
 [[nodiscard]] std::optional<bench::NetworkTimes> merged_network(const Calibration& calibration);
 /// Replaces the file atomically. Throws Fault::config if it cannot be written.
 void save_calibration(const Calibration& calibration, const std::string& folder);

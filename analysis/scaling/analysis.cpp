@@ -139,6 +139,8 @@ Row row_of(const Study& study, const Curve& curve, const Point& reference, const
   return row;
 }
 
+/// Sets the bus bandwidth, and that of the simulated or calibrated link (largest message, all its ranks).
+/// The calibration does not apply to a variant that changes the transport or the device.
 void add_bandwidth(const Study& study, Row& row) {
   const Point& point = *row.point;
   if (point.ranks == 1) return;

@@ -145,7 +145,7 @@ Noise noise_of(const Study& study) {
 }
 
 bool lacks_other_seeds(const Study& study, const Point& point) {
-  // noise_of() needs the training losses, which a script or a model file may not show.
+  // Identical evaluations also reveal a fixed seed, if the training losses for noise_of() are not recorded.
   const auto repeats = [&](const TargetRun& run) {
     return std::ranges::equal(run.evaluations, point.target_runs.front().evaluations, {}, &TimedValue::value,
                               &TimedValue::value);

@@ -45,7 +45,7 @@ enum class Noise { seeds, arithmetic, nothing };
 [[nodiscard]] const Point& baseline_of(const Study& study);
 [[nodiscard]] double tolerance_of(const Study& study);
 [[nodiscard]] Noise noise_of(const Study& study);
-/// Whether it is a rule whose trainings all have one seed. A rule's gap varies too much to approve it then.
+/// Whether `point` has a relaxed synchronisation rule and only one seed, which is too few to approve it.
 [[nodiscard]] bool lacks_other_seeds(const Study& study, const Point& point);
 /// A compressor that gives way to a script's hook would only repeat the candidate without it.
 [[nodiscard]] bool has_idle_compressor(const Point& point);

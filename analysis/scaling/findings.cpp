@@ -168,7 +168,7 @@ const Row& fastest_of(const std::vector<const Row*>& rows) {
       rows, {}, [](const Row* row) { return std::pair(row->missed_target(), row->step_ms.value); });
 }
 
-/// Caches rarely explain more than a fifth of the throughput.
+/// Returns a warning if an efficiency is too far above 1, or "". Larger total caches rarely add over 20 %.
 std::string implausible_text(const std::vector<Row>& rows) {
   constexpr double kMostPlausible = 1.2;
   const auto most =

@@ -201,7 +201,7 @@ Table summary_table(const Study& study, const std::vector<Row>& rows) {
   std::ranges::transform(rows, curves.begin(), &Row::curve);
   std::vector<NamedCells> cells;
   for (const Row& row : rows) {
-    const bool is_largest = &row == &rows.back() || (&row + 1)->reference;
+    const bool is_largest = &row == &rows.back() || (&row + 1)->reference;  // a reference begins a variant
     if (cells.size() == kMostRows || (rows.size() > kMostRows && !is_largest)) continue;
     const bool speeds_up = !row.reference && std::isfinite(row.efficiency.value);
     cells.push_back({row_name(rows, row, 0, 0).front(),

@@ -24,7 +24,8 @@ void reply_with(const nlohmann::json& answer, const char** json) {
   *json = text.c_str();
 }
 
-/// All levels have the normalised format, whose time hardly depends on its bits.
+/// "cpu_values" counts the values that the CPU encodes. The time of int4, measured once, serves for all
+/// levels, because that of the normalised format hardly depends on its bits.
 comm::LevelCost level_in(const nlohmann::json& given) {
   static double seconds_per_value = 0;
   const double values = given["cpu_values"];

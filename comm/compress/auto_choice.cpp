@@ -89,6 +89,7 @@ double AutoChoice::most_transfer_s(const LevelCost& own) const {
   return std::max(median_of(steps_, std::min(at_level_, kWindow), explained_s), kEpsilon) / own.share;
 }
 
+/// Returns the mean wait for the link at `level`, if the uncompressed gradients need `transfer_s`.
 double AutoChoice::link_wait_s(const LevelCost& level, double transfer_s) const {
   const double busy_s = transfer_s * level.share;
   double sum_s = 0;
@@ -113,14 +114,15 @@ std::vector<double> AutoChoice::predicted_waits(const std::vector<LevelCost>& le
   return waits;
 }
 
+/// Leaves the current level only to save kMargin of a step, or if a finer one suffices at half that margin.
 std::size_t AutoChoice::best_level(const std::vector<double>& waits) const {
   const std::size_t usual = finest(waits, compute_s_, kMargin);
   const bool gains = waits[level_] - waits[usual] >= kMargin * step_s();
   return gains || finest(waits, compute_s_, kMargin / 2) < level_ ? usual : level_;
 }
 
-/// Takes the best level by a new probe, and returns whether to move there. Noise can spoil one probe, so a
-/// small gain needs a second one.
+/// Returns whether to move to `best`, the best level according to a new probe. Noise can spoil one probe, so
+/// for a small gain the previous probe must also have favoured a move.
 bool AutoChoice::confirms(std::size_t best, double gain_s) {
   const std::size_t earlier = std::exchange(probed_best_, best);
   if (best == level_) {

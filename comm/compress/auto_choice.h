@@ -62,8 +62,8 @@ class AutoChoice {
   /// A step at the current level.
   void add(const StepTime& step);
   void add(LinkProbe probe);
-  /// `levels` are those that may be selected, from the first one on. Before a probe, and at the first level,
-  /// that one suffices.
+  /// `levels` are those that may be selected: a prefix of kAutoLevels. While the level is 0 and no probe has
+  /// been added, the cost of level 0 suffices.
   [[nodiscard]] AutoDecision decide(const std::vector<LevelCost>& levels);
   [[nodiscard]] std::size_t level() const { return level_; }
 

@@ -128,7 +128,7 @@ inline constexpr std::uint16_t kInfiniteScale = 0x7f80;
 /// Is added to codes after their rotation. One that was zero by chance would make the next hop's block plain.
 inline constexpr float kNudge = 0x1p-12f;
 
-/// The square root, or up to 6 % more: half the exponent.
+/// The square root, or up to 6 % more. The shift halves the exponent, and the constant restores its bias.
 LOCKSTEP_INLINE constexpr float rough_root(float x) {
   return std::bit_cast<float>((std::bit_cast<std::uint32_t>(x) >> 1) + 0x1fc00000u);
 }
@@ -137,7 +137,7 @@ LOCKSTEP_INLINE constexpr float unit_of(std::uint16_t square) {
   return scale_value(static_cast<std::uint16_t>(square == 0 ? 0 : (square >> 1) + 0x1fc0));
 }
 /// The factor that brings a block with this largest magnitude into [-1, 1], so that its squares stay in
-/// range. It is 0 for a block of zeros, or with NaN or Inf.
+/// range. It is 0 if `extent` is below kLeastExtent, NaN or Inf.
 LOCKSTEP_INLINE constexpr float shrinking(float extent) {
   return extent >= kLeastExtent && !is_nonfinite(extent) ? 1.0f / extent : 0.0f;
 }
@@ -180,6 +180,7 @@ LOCKSTEP_INLINE constexpr std::int32_t plain_level(float scaled, std::uint32_t i
   const auto steps = static_cast<std::int32_t>(raised < top ? raised : top);
   return plain_top(bits) + (scaled < 0 ? -steps : steps);
 }
+/// The value of a plain_level(), in multiples of the scale. With kFillBits, the level is a bfloat16.
 LOCKSTEP_INLINE constexpr float plain_code(std::int32_t level, int bits) {
   return bits == kFillBits ? scale_value(static_cast<std::uint16_t>(level))
                            : static_cast<float>(level - plain_top(bits));
@@ -196,8 +197,8 @@ LOCKSTEP_INLINE constexpr std::int32_t odd_code(std::int32_t level, int bits) {
 }
 
 /// The mean square after an exchange that `age` others have preceded. `value` is relative to the largest of
-/// its block. Once they are filled, a spike raises a mean square by at most 30 %. It is 0 only as long as all
-/// values have been.
+/// its block. The result is 0 only as long as all values have been. After kFillSteps, a square counts as at
+/// most 16 times a nonzero mean (4 standard deviations): from kMemorySteps on, a spike adds at most 30 %.
 LOCKSTEP_INLINE constexpr std::uint16_t next_square(std::uint16_t stored, float value, std::int32_t age) {
   const float weight = 1.0f / static_cast<float>(age < kMemorySteps ? age + 1 : kMemorySteps);
   const float old = scale_value(stored), square = value * value;

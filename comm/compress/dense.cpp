@@ -152,7 +152,7 @@ std::unique_ptr<Compressor> make_integers(const Options& options, const Compress
                          options.given("normalise") ? CompressorFactory() : dense);
 }
 
-/// Two bits with error feedback lose too much, so deltas and messages take four.
+/// Only gradients use two bits. Deltas and messages need error feedback, which loses too much below four.
 std::unique_ptr<Compressor> make_int2(const Options& /*options*/, const CompressorContext& context) {
   return context.of_deltas ? kInt4Row.make(Options::of(kInt4), context) : make_normalised(context, 2, {});
 }
@@ -171,6 +171,7 @@ constexpr CompressorRegistry::Row dense_row(std::string_view name, std::string_v
 }  // namespace
 
 bool is_normalised(const Options& options) {
+  // A setting that the user gives for the other format selects that format, unless `normalise` is given too.
   if (!options.given("normalise"))
     return options.boolean("normalise") && !options.given("feedback") && !options.given("rounding") &&
            !options.given("rotate");

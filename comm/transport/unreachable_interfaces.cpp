@@ -49,7 +49,7 @@ std::set<in_addr_t> connected_addresses(const fs::path& process) {
   return addresses;
 }
 
-/// The same for the nearest ancestor that has any, because a wrapper may be between a rank and its daemon.
+/// connected_addresses() of the nearest ancestor that has any: MPI's daemon, possibly above a wrapper.
 std::set<in_addr_t> addresses_of_daemon() {
   for (std::string process = std::to_string(::getppid()); process != "0";) {
     if (auto addresses = connected_addresses("/proc/" + process); !addresses.empty()) return addresses;

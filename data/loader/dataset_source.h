@@ -16,7 +16,7 @@ class DatasetSource final : public DataSource {
   /// "data" section.
   DatasetSource(const Dataset& dataset, Options settings, const Use& use);
 
-  /// Collective. Makes it this host's portion of a source; unless it `counts`, an empty one.
+  /// Collective. Makes this source the host's portion of all shards. With `counts` false, it has no samples.
   void join_hosts(const Hosts& hosts, bool counts = true);
   /// Copies the images to `device` if they qualify (store_images.h). Later loaders return views of them.
   void keep_images_on(Device device);

@@ -46,6 +46,7 @@ void Hdf5Samples::join_hosts(const Hosts& hosts) {
                                 "target_mean", "target_deviation"}) {
     const std::vector<std::string> all = hosts.gather(fact(key));
     const bool differs = std::ranges::count(all, all.front()) < std::ssize(all);
+    // An empty target_mean, or kStatisticsOfAShard, makes the hosts estimate the statistics from the union.
     state(key, differs && key == "target_mean" ? "" : all.front());
     if (differs && (key == "mean" || key == "deviation")) state(kStatisticsOfAShard, "true");
   }

@@ -94,7 +94,8 @@ struct Sight {
   }
 };
 
-/// Comments, and titles in a table with spaces, can mention the wanted names. A later header replaces them.
+/// Sets `sight.named` to the header row that holds all `wanted` names. A comment, or a title in a table with
+/// spaces, can also hold them, so the search continues after such a match.
 void find_named_row(Sight& sight, const std::vector<std::string>& wanted) {
   for (std::size_t i = 0; i < std::min(sight.rows.size(), sight.comments + kMostAbove); ++i) {
     const Row& row = sight.rows[i];

@@ -18,7 +18,7 @@ struct Disks {
   bool leads_remote = false;  ///< it is the lowest rank of a remote disk
 };
 
-/// Collective. Finds out with a marker file per disk, and creates `directory` on each of them.
+/// Collective. Finds out which ranks share `directory`, and creates it on each disk unless there is one rank.
 [[nodiscard]] Disks find_disks(const std::filesystem::path& directory, comm::Control& control);
 
 /// Collective. Moves the file `own` of each remote rank that has one to `destination(rank)` on rank 0.
@@ -28,7 +28,7 @@ struct Disks {
                                         comm::Control& control);
 
 /// Collective. Copies these files of rank 0's directory `source` to `destination` on each remote disk.
-/// Returns the same.
+/// Returns what has failed on this rank, or "".
 [[nodiscard]] std::string spread_files(const Disks& disks, const std::set<std::string>& names,
                                        const std::filesystem::path& source,
                                        const std::filesystem::path& destination, comm::Control& control);

@@ -281,11 +281,12 @@ std::unique_ptr<data::Dataset> open_evaluation_shard(const Config& config, const
       !files.empty() && (!settings.given("split") ||
                          data::has_split(representative_files(config, files), settings.text("split")));
   const std::vector<std::string> holders = hosts.gather(has_it ? "yes" : "");
+  // If no host has the split, all try to open it, which throws the usual error for a missing split.
   auto set =
       has_it || std::ranges::count(holders, "yes") == 0 ? open_evaluation_set(config, trained) : nullptr;
   const std::string split = set ? set->fact(data::kSplitName) : "",
                     training = own_files ? "" : trained.fact(data::kSplitName);
-  // A host falls back to its training data only if all do.
+  // A host evaluates its training split only if no host has a held-out one.
   for (const std::string& other : hosts.gather(split)) {
     if (other.empty() || other == training || other == split) continue;
     if (split.empty() || split == training) return nullptr;

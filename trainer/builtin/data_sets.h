@@ -20,8 +20,8 @@ namespace lockstep::trainer {
 /// The training split. With `hosts`, it is this host's shard, and the call is collective.
 [[nodiscard]] std::unique_ptr<data::Dataset> open_dataset(const Config& config,
                                                           const data::Hosts* hosts = nullptr);
-/// Collective. The evaluation split of this host, or null if only others have one. `own_files`: it is in
-/// eval.files, even if `config` has none.
+/// Collective. The evaluation split of this host, or null if only others have one. `config` lists only this
+/// host's files, so `own_files` says whether the run sets eval.files; otherwise the split is in data.files.
 [[nodiscard]] std::unique_ptr<data::Dataset> open_evaluation_shard(const Config& config,
                                                                    const data::Dataset& trained,
                                                                    const data::Hosts& hosts, bool own_files);

@@ -47,7 +47,7 @@ std::vector<double> expand_present(const Texts& patterns, data::GlobOrder order,
   return matches;
 }
 
-/// Equal on ranks that share a file system. Every rank calls it, so it looks at few files.
+/// Returns a hash that is equal on ranks that see the same files. All ranks call it, so it stats only a few.
 std::int64_t view_of(const Texts& paths) {
   constexpr std::size_t kLooks = 64;
   std::string text = data::pack_records(paths);
@@ -58,7 +58,8 @@ std::int64_t view_of(const Texts& paths) {
   return static_cast<std::int64_t>(name_hash(text));
 }
 
-/// Collective. The first rank of each view computes its `fingerprints`. Returns their hash for every rank.
+/// Collective. Of the ranks with the same view_of(), the first fills `fingerprints`. Returns, by rank, the
+/// hash of the fingerprints of its view. `files` is the argument of fingerprint_of().
 std::vector<std::int64_t> compare_contents(std::int64_t view, const Texts& paths, std::int64_t files,
                                            Texts& fingerprints, comm::Control& control) {
   const std::vector<std::int64_t> views = control.gather(view);
@@ -181,6 +182,8 @@ HostFiles::HostFiles(const Config& config, comm::Control& control, const std::st
   if (shards("data") != nullptr) config_ = config_.with({"data.sharding=global"});
 }
 
+/// Collective. Compares the files of `section` among the ranks, and with the record in the run directory
+/// `resumed`, if any. If they are shards, it restricts config_ to those that this host reads.
 void HostFiles::compare(const std::string& section, comm::Control& control, const std::string& resumed) {
   const std::string key = section + ".files";
   const Options settings = config_.untracked().section("data");

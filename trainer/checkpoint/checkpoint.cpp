@@ -45,7 +45,7 @@ void all_or_none(comm::Control& control, const fs::path& directory, const std::f
               "free some disk space or make the run directory writable; older checkpoints are still intact");
 }
 
-/// Collective. The same for the result of a copy between disks.
+/// Collective. All ranks throw Fault::checkpoint if the `failure` of a copy is not empty on any of them.
 void require_copied(comm::Control& control, const fs::path& directory, const std::string& failure) {
   all_or_none(control, directory, [&] {
     if (!failure.empty()) throw Error(Fault::checkpoint, failure);

@@ -125,8 +125,8 @@ void take_least(const TuneRun& run, std::span<double> times) {
   run.control.reduce(times, [](double left, double right) { return std::min(left, right); });
 }
 
-/// Collective. Without an audit, the last level is not safe. Muon loses accuracy with fewer than 8 bits, and
-/// the user's own optimizer may be one of its kind.
+/// Collective. Returns the costs of none, int8 and int4; int2 is safe only with a script's audit. It omits
+/// int4 for Muon, which loses accuracy below 8 bits, and for the user's own optimizer, which may do so too.
 std::vector<comm::LevelCost> level_costs(const TuneRun& run, comm::CompressionOptions options,
                                          bool has_own_optimizer) {
   const bool needs_8_bits = has_own_optimizer || run.config.untracked().part_name("optimizer") == "muon";

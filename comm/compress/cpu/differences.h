@@ -21,7 +21,7 @@ inline constexpr std::size_t kDifferenceBlock = 256;
 inline constexpr std::size_t kDifferenceSlack = 20480;
 
 /// Writes the code to `code`, which has room for `now` and the slack, and returns its size. That is 0 if the
-/// arrays are equal, and the size of `now` if the code would not be smaller.
+/// arrays are equal, and the size of `now` if the code would not be smaller. `width`: the bytes of a word.
 [[nodiscard]] std::size_t encode_difference(std::span<const std::byte> now, const std::byte* old, int width,
                                             std::byte* code);
 /// Turns the old array into the new one.

@@ -72,7 +72,8 @@ struct [[gnu::packed, gnu::may_alias]] CodeRow {
 // NOLINTNEXTLINE(readability-non-const-parameter): the result is written to
 LOCKSTEP_INLINE CodeRow& row_at(std::int16_t* codes) { return *reinterpret_cast<CodeRow*>(codes); }
 
-/// Takes all blocks through each half, because loading a turned row right after its stores would stall.
+/// Implements rotate_back() for integers. All blocks finish the first transform before any starts the second,
+/// because loading a turned row right after its stores would stall.
 LOCKSTEP_HOT_LOOP void rotate_code_blocks(std::int16_t* codes, std::int64_t blocks) {
   alignas(64) std::int16_t twice[kMostRotated][kSide][2 * kSide];
   static constexpr auto kSigns = [] {

@@ -100,7 +100,7 @@ LOCKSTEP_INLINE float store_levels(const float* y, float inverse, std::uint16_t*
 template <int kLanes, int kBits>
 LOCKSTEP_INLINE void encode_tile(const float* x, int blocks, const NormalisedBlocks& tile) {
   alignas(64) float y[kMostRotated][kRotated], extents[kMostRotated];
-  BlockSums sums[kMostRotated] = {};  // these do not fit
+  BlockSums sums[kMostRotated] = {};  // zero sums fail fit(), so with kFillBits all blocks are plain
   for (std::int64_t b = 0; b < blocks; ++b) extents[b] = largest_in_block(x + b * kRotated);
   for (std::int64_t b = 0; b < blocks && kBits != kFillBits; ++b)
     sums[b] = normalise_block<kLanes>(x + b * kRotated, shrinking(extents[b]), tile.from(b * kRotated), y[b]);
@@ -134,7 +134,7 @@ LOCKSTEP_INLINE void load_codes(const std::uint16_t* words, int blocks, Code* co
   }
 }
 
-/// Up to four bits, the rotation's sums fit 16-bit integers.
+/// Decodes to `out`, and prefetches the output at `later`. Up to four bits, the rotation's sums fit int16.
 template <int kBits>
 LOCKSTEP_INLINE void decode_tile(const NormalisedBlocks& tile, int blocks, float* out, const float* later) {
   alignas(64) std::conditional_t<kBits >= 8, float, std::int16_t> codes[kTile];
@@ -152,7 +152,7 @@ LOCKSTEP_INLINE void decode_tile(const NormalisedBlocks& tile, int blocks, float
       continue;
     }
     if constexpr (kBits >= 8) rotate_back(codes + first, codes + first);
-    constexpr float kExcess = kBits >= 8 ? 1 : 16;  // of the rotation of integers
+    constexpr float kExcess = kBits >= 8 ? 1 : 16;  // rotate_back() of integers returns 16 times the values
     for (int i = first; i < first + kRotated; ++i)
       out[i] =
           (static_cast<float>(codes[i]) + kExcess * kNudge) * (scale / kExcess) * unit_of(tile.squares[i]);

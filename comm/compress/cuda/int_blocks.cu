@@ -82,6 +82,7 @@ __global__ void __launch_bounds__(kBlockThreads)
   });
 }
 
+/// Launches normalised_kernel. Unless `loads` is set, `values` only gives the count, and x is zero.
 template <class Visit>
 void each_normalised(FlatSpan values, bool loads, NormalisedBlocks all, Stream& stream, Visit visit) {
   if (values.count == 0) return;

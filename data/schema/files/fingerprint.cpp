@@ -17,7 +17,8 @@ constexpr std::int64_t kHashedPlaces = 16;       ///< in a large dataset
 /// A dataset whose smallest read, a chunk or a row, exceeds this would delay the start, and is not hashed.
 constexpr std::int64_t kLargestRead = 4 * kHashedBytes;
 
-/// Hashes about `budget` bytes of a dataset: all rows if they fit, and otherwise evenly spaced runs of rows.
+/// Hashes all rows of a dataset if they fit in `budget` bytes, and otherwise evenly spaced runs of rows. The
+/// runs total a quarter of the budget, because reading one may decompress whole chunks around it.
 std::string rows_hash(const Hdf5Array& array, std::int64_t budget) {
   const Hdf5Storage& storage = array.storage();
   std::string text = storage.type + storage.shape.text();

@@ -8,7 +8,7 @@
 
 namespace lockstep::data {
 
-/// `files` share the bytes and the opens that may be spent; only results for the same number are comparable.
+/// `files`: how many files share the budget of reads. Only results for the same number are comparable.
 /// Errors are left to the code that opens the file later.
 [[nodiscard]] std::string fingerprint_of(const std::string& path, std::int64_t files);
 
