@@ -198,6 +198,15 @@ def test_ledger_and_remedy_name_the_buffers_until_they_are_not_sent(scripts):
     assert "buffers" not in scripts.log and 25 < shares(scripts)[-1] < 30
 
 
+@pytest.mark.parametrize("compressor", ["none", "int8"])
+def test_ledger_of_several_nodes_leaves_out_a_model_within_one(scripts, compressor):
+    node = "model = DDP(net, process_group=dist.new_subgroups(2)[0])"
+    steps = "for _ in range(20): step(); dist.broadcast(torch.ones(4096), 0)"
+    scripts.write(DDP_SCRIPT.replace("model = DDP(net)", node), steps)
+    scripts.run(LINK, "--set=debug.ranks_per_node=2", f"--set=compress.name={compressor}", ranks=4)
+    assert list(ledger(scripts)) == ["weights"]
+
+
 def draw_gathers(scripts, count, *settings, ranks, **options):
     arguments = SCRIPTS / "drawn_gathers.py", "0", str(count)
     scripts.run(

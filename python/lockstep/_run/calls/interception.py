@@ -279,7 +279,7 @@ class Interception(Observer):
         """Counts the gradients that DDP will all-reduce without a hook."""
         for model in ddp.alive(self.models) if self.ledger.is_counting else ():
             has_hook = model in ddp.hooks or torch_private.ddp_comm_hooks(model)
-            if model.reducer is reducer and not has_hook:
+            if model.reducer is reducer and not has_hook and self._is_counted(model.process_group):
                 trained = [each for each in parameters_in(model).values() if each.requires_grad]
                 size = Call(ALL_REDUCE, model.process_group, trained, trained).exact_bytes
                 self.ledger.add(GRADIENTS, ddp.sources[model], size, size)

@@ -21,6 +21,7 @@ class Meter:
     def __init__(self, context: Context, ranks: Ranks, source: str, scatters: bool) -> None:
         """`source` names the bytes in the ledger. It is empty if the owner enters them itself."""
         self.context, self.ranks, self.source, self.scatters = context, ranks, source, scatters
+        self.is_within_node = ranks.nodes == 1 < len(set(context.nodes()))
         self.reported = 0.0  # the share of the bytes in the log
         self.exact_bytes = 0
         self.follow(None)
@@ -42,7 +43,7 @@ class Meter:
     def enter(self, tensors: Sequence[Tensor], is_halved: bool, compresses: bool) -> None:
         """Enters the gradients in the ledger. `is_halved` means that their exact transfer is a true
         reduce-scatter, which sends half the bytes of an all-reduce."""
-        if self.context.ledger.is_counting and self.source:
+        if self.context.ledger.is_counting and self.source and not self.is_within_node:
             half = self.ranks.scatter_bytes(sum(each.nbytes for each in tensors))[0]
             exact = half if is_halved else 2 * half
             counted = half if compresses and self.scatters else exact
