@@ -38,7 +38,7 @@ from ._loop.queries import (
 
 _old_paths.install()
 
-__version__ = "0.8.0"  # a test compares it with that of CMakeLists.txt
+__version__ = "0.9.0"  # a test compares it with that of CMakeLists.txt
 
 HorovodInternalError = LockstepError
 """Horovod's name for `LockstepError`."""

@@ -17,7 +17,7 @@ from ..._base.kept.code import write_json
 from .contents import File
 
 MOST_LAUNCHES = 500
-OLD_COPY_TIME_NS = 10**18  # release 0.8.0 marked its copies with this modification time
+OLD_COPY_TIME_NS = 10**18  # releases up to 0.9.0 marked its copies with this modification time
 
 
 class Launch(NamedTuple):
