@@ -5,6 +5,7 @@ import re
 
 import pytest
 import torch
+from conftest import require_on_time, with_growing_margin
 from scripted import DDP_SCRIPT, SCRIPTS
 
 DRAWS = int(os.environ.get("LOCKSTEP_DRAWS", 0))
@@ -139,6 +140,17 @@ def test_auto_leaves_the_weights_of_torchrun_on_a_fast_link(scripts):
     )
 
 
+def run_auto_on_a_slow_link(scripts):
+    """A probe of 5 % of a step lasts about 5 ms, which must exceed the machine's own delays."""
+
+    def attempt(factor):
+        scripts.run("--set=compress.name=auto", f"--set=debug.link={10 / factor}Mbit,50us", ranks=2)
+        latencies = re.findall(r"its latency is ([\d.]+) ms", scripts.log)
+        require_on_time(all(float(each) < factor for each in latencies), scripts.log)
+
+    with_growing_margin(attempt)
+
+
 @needs_backend
 def test_auto_shrinks_gradients_and_weights_without_an_optimizer(scripts):
     scripts.write(
@@ -156,7 +168,7 @@ def test_auto_shrinks_gradients_and_weights_without_an_optimizer(scripts):
             dist.all_gather_into_tensor(net.weight.data, own.sub_(mean, alpha=0.001).bfloat16())
         """
     )
-    scripts.run("--set=compress.name=auto", "--set=debug.link=10Mbit,50us", ranks=2)
+    run_auto_on_a_slow_link(scripts)
     entries = ledger(scripts)
     assert entries["weights"]["sent"] < 0.2 * entries["weights"]["exact"] == 0.2 * 65536
     assert entries["gradients"]["sent"] < 0.52 * entries["gradients"]["exact"] == 0.52 * 65536
@@ -173,6 +185,7 @@ def test_auto_predicts_the_gain_of_sums_that_recur_within_a_step(scripts):
         net = torch.nn.Linear(256, 128, bias=False)
         optimizer = torch.optim.AdamW(net.parameters(), 1e-4)
         for step in range(90):
+            dist.all_reduce(torch.ones(2048))  # an earlier lane, which has nothing to compress
             for _ in range(4):
                 net.zero_grad()
                 net(torch.randn(256, 256)).square().mean().backward()
@@ -180,8 +193,9 @@ def test_auto_predicts_the_gain_of_sums_that_recur_within_a_step(scripts):
             optimizer.step()
         """
     )
-    scripts.run("--set=compress.name=auto", "--set=debug.link=10Mbit,50us", ranks=2)
-    assert scripts.read("summary.json")["compressed_share"] < 0.15
+    run_auto_on_a_slow_link(scripts)
+    assert ledger(scripts)["gradients"]["sent"] < 0.15 * ledger(scripts)["gradients"]["exact"]
+    assert scripts.read("summary.json")["compression_levels"][-1][1] in ("int4", "int2")
 
 
 @needs_backend
@@ -205,6 +219,22 @@ def test_ledger_of_several_nodes_leaves_out_a_model_within_one(scripts, compress
     scripts.write(DDP_SCRIPT.replace("model = DDP(net)", node), steps)
     scripts.run(LINK, "--set=debug.ranks_per_node=2", f"--set=compress.name={compressor}", ranks=4)
     assert list(ledger(scripts)) == ["weights"]
+
+
+@pytest.mark.parametrize("compressor", ["none", "int8"])
+def test_ledger_spreads_a_periodic_call_over_its_steps_and_omits_a_single_one(scripts, compressor):
+    steps = """
+    for number in range(1, 70):
+        step()
+        if number % 4 == 0:
+            dist.broadcast(torch.ones(4096), 0)
+        if number in (15, 68):
+            exec(compile("dist.broadcast(torch.ones(9999), 0)", f"once{number}.py", "exec"))
+    """
+    scripts.write(OWN, steps)
+    scripts.run(f"--set=compress.name={compressor}", ranks=2)
+    entries = scripts.read("summary.json")["bytes_per_step"]
+    assert [each["sent"] for each in entries if each["kind"] == "weights"] == [4096]
 
 
 def draw_gathers(scripts, count, *settings, ranks, **options):

@@ -210,6 +210,23 @@ def test_copies_keep_times_and_modes_and_only_outdated_copies_go(scripts):
     assert os.listdir(b / "step-1") == ["notes.txt"]
 
 
+@pytest.mark.parametrize("name", ["SIGTERM", "SIGUSR1"])
+def test_a_stop_copies_the_checkpoint_so_that_its_host_can_be_replaced(scripts, name):
+    stop = f"""
+    import lockstep
+    if not (done or lockstep.should_stop()) and rank == 0:
+        os.kill(os.getpid(), signal.{name})
+    while not (done or lockstep.should_stop()):
+        time.sleep(0.05)
+    """
+    scripts.write(DDP_SCRIPT, SAVES_A_DIRECTORY, stop)
+    options = "--start-from=scratch", *RESUMING, "../train.py"
+    on_disks(scripts, "ab", *options, status=75)
+    (run,) = (scripts.path / "b/runs").iterdir()
+    log = on_disks(scripts, "bc", f"--run-dir={run.relative_to(scripts.path / 'b')}", *options)
+    assert log.count("begins at step 1.") == 2 and "warning: resuming" not in log
+
+
 def test_different_runs_stop_the_job_until_start_from_decides(scripts):
     scripts.write(DDP_SCRIPT, SAVES_A_DIRECTORY)
     for disk in "abb":

@@ -43,7 +43,7 @@ from .call import (
 )
 from .gathers import Gathers
 from .lane import LARGE_BYTES, Lane, Marks
-from .ledger import BUFFERS, GRADIENTS, OTHER, WEIGHTS
+from .ledger import BUFFERS, FIRST_STEPS, GRADIENTS, OTHER, WEIGHTS
 from .passes import Passes
 from .sums import Sums
 
@@ -146,7 +146,7 @@ class Interception(Observer):
         is_changed = any(each.plan.label for each in context.averages)
         is_changed = is_changed or any(each.is_on for each in context.gathers)
         # The verdict reads the ledger in the steps that are powers of two, so those before count.
-        is_sampled = (marks.steps + 1) & (marks.steps + 2) == 0
+        is_sampled = marks.steps < FIRST_STEPS or (marks.steps + 1) & (marks.steps + 2) == 0
         counts = context.directory.rank == 0 and not context.groups.own_loop
         self.ledger.end_step(counts and (is_changed or is_sampled))
         if not self.has_lanes:  # an operator in Python takes as long as a small collective

@@ -64,11 +64,15 @@ class Sums(Lane):
         return self.observed > 0 and self.marks.steps - self.last_step <= RECORDED_ROUNDS
 
     def begin(self) -> None:
-        is_first = not self.context.averages
         scatters = self.collective == REDUCE_SCATTER
         self.average = Average(self.context, self.group, self, scatters=scatters)
-        self.average.levels.overlaps, self.average.levels.is_leading = False, is_first
+        self.average.levels.overlaps = False
         self.choice = self.average.choice
+        self.choice.announce = self._announce
+
+    def _announce(self, selection: str) -> None:
+        scope = f" (for the {self.collective}s)" if len(self.context.averages) > 1 else ""
+        self.context.directory.print(selection + scope)
 
     def _shape(self, values: int, dtype: torch.dtype) -> Tensor:
         return self.last.new_empty(1, dtype=dtype).expand(1, values)
@@ -81,6 +85,7 @@ class Sums(Lane):
         known = sum(each.numel() for each in self.shapes.values())
         repeats = max(self.site_values / known, 1) if known else 1
         rest = self._shape(max(round(self.values / repeats) - known, 0), self.last.dtype)
+        average.levels.is_leading = average is self.context.leading_average()
         average.end_step({**self.shapes, "other values": rest[0] if known else rest}, {})
         self.usual_round = self.usual_round if self.has_news else self.rounds
         self.has_news, self.values, self.site_values = False, 0, 0

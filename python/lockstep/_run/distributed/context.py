@@ -72,6 +72,10 @@ class Context:
         name = self.options.compression.label
         return "compress.name=auto" if name == "auto" else name or "collectives.lossless"
 
+    def leading_average(self) -> Compression:
+        """Returns the exchange whose level stands for the job's: the first one that compresses."""
+        return next((each for each in self.averages if each.plan.label), self.averages[0])
+
     def report_ledger(self) -> None:
         if text := self.ledger.news(self.label):
             self.directory.note(text)

@@ -30,7 +30,6 @@ from . import sockets
 from .arrival import STOP_SIGNALS, Patience, absent, client_of, peek, reach
 
 VARIABLE = "LOCKSTEP_AGENT"  # names the file in which the ranks leave facts for their agent
-ELASTIC = "LOCKSTEP_ELASTIC"  # is set for the ranks of --nnodes MIN:MAX
 RELAUNCH = "LOCKSTEP_RELAUNCH"
 FINAL = 0, STOPPED, CHECKPOINT, DIVERGED  # a restart would not change these results
 C10D_PORT, JOIN_WITHIN_S = 29400, 600  # the defaults of --rdzv-backend=c10d
@@ -60,6 +59,7 @@ class Agent:
         self.command: list[str] = options.agent["command"]
         self.max_restarts: int = options.agent["max_restarts"]
         self.was_signalled = False
+        self.is_elastic = False  # the job continues if hosts come or go
         # A restart replaces this process, so what outlives it is in the environment.
         self.restarts = int(os.environ.get(RELAUNCH) or 0) if VARIABLE in os.environ else 0
         if VARIABLE not in os.environ:
@@ -106,11 +106,11 @@ class Agent:
 
     def _have_hosts_changed(self, code: int) -> bool:
         """Returns whether the attempt has ended without a failure, and so costs no restart."""
-        facts, is_elastic = self._facts(), ELASTIC in os.environ
+        facts = self._facts()
         if code == STOPPED:  # only the host that gets SIGTERM leaves, whereas SIGUSR1 stops the job
-            return is_elastic and facts.get("reason") == "SIGTERM"
+            return self.is_elastic and facts.get("reason") == "SIGTERM"
         lacks_rendezvous = code == COMMUNICATION and "run" not in facts
-        may_restart = is_elastic or self.max_restarts > 0
+        may_restart = self.is_elastic or self.max_restarts > 0
         if not (lacks_rendezvous and may_restart):
             return False
         # A new token shows that this host had joined the store of an attempt that was ending.
@@ -167,14 +167,13 @@ class Agent:
         # argparse would take some of the command's options for abbreviations of its own.
         parsed = run.parse_args([*self.torchrun, "--max-restarts=0", "--no-python", "lockstep"])
         parsed.training_script, *parsed.training_script_args = self.command
-        if ":" in parsed.nnodes:
-            os.environ[ELASTIC] = "1"
+        self.is_elastic = ":" in parsed.nnodes
         create = registry.get_rendezvous_handler
         vars(registry)["get_rendezvous_handler"] = lambda each: self._adapt(parsed, create, each)
         try:
             run.run(parsed)
         except HostsChanged:
-            os.environ[ELASTIC] = "1"
+            self.is_elastic = True
             self.file.write_text(json.dumps({**self._facts(), "reason": "SIGTERM"}))
             return STOPPED
         except ChildFailedError as failed:

@@ -14,7 +14,7 @@ from ..._base import job, torch_private
 from ..._base.library import COMMUNICATION, LockstepError
 from ..options import Options
 from . import sockets
-from .agent import ELASTIC, VARIABLE
+from .agent import VARIABLE
 from .arrival import Arrival, RankPatience
 from .carrier import Carrier, calm_gloo_threads
 from .lifeline import Lifeline
@@ -29,7 +29,6 @@ class Hosts:
     def __init__(self, options: Options) -> None:
         """Collective. Raises LockstepError if the ranks cannot connect."""
         self.agent_file = os.environ.pop(VARIABLE, "")
-        self.is_elastic = bool(os.environ.pop(ELASTIC, ""))  # the job continues without a host
         try:
             self.arrival = Arrival(options)
             self._connect(options)

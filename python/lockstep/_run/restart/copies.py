@@ -45,7 +45,7 @@ class Copies:
     """Copies the files of one launch."""
 
     def __init__(self, offers: Offers, latest: Offer, stop: Stop, is_last: bool = False) -> None:
-        """`is_last` means that the script has ended, and that the hosts with a signal leave."""
+        """`is_last` means that the script has ended, and that hosts with SIGTERM may leave."""
         self.offers, self.latest, self.stop, self.is_last = offers, latest, stop, is_last
         self.disks = offers.disks
         self.roots = "", offers.mirror
@@ -172,7 +172,7 @@ class Copies:
         offers = self.offers
         if not self.wanted:
             return offers.path_of(self.latest.argument)
-        acts = self.disks.is_keeper and not (self.is_last and self.stop.is_signalled())
+        acts = self.disks.is_keeper and not (self.is_last and self.stop.has_sigterm())
         plans = self._agree(acts)
         if any(each.received for each in plans):
             self._transfer(plans)

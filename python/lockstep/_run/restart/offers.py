@@ -68,9 +68,13 @@ class Offer:
 class Offers:
     """The stores of all disks. Store 2 K is the place of the K-th disk, and the next its mirror."""
 
-    def __init__(self, options: Options, directory: RunDirectory, place: Place) -> None:
-        """Collective. Raises LockstepError on all ranks if a record of saves cannot be read."""
+    def __init__(
+        self, options: Options, directory: RunDirectory, place: Place, has_begun: bool = False
+    ) -> None:
+        """Collective. Raises LockstepError on all ranks if a record of saves cannot be read.
+        `has_begun` means that the records on all disks already are those of this launch."""
         self.options, self.directory, self.place = options, directory, place
+        self.has_begun = has_begun
         self.world = world = directory.groups.world
         self.run = run = Path(directory.path)
         self.resumes = bool(options.checkpoints or options.on_restart)
@@ -96,7 +100,7 @@ class Offers:
     def _report(self) -> Any:
         """Reads this disk's records. Returns what the other ranks need of it, or the error."""
         start_from = self.options.start_from
-        continues = bool(self.options.run_directory) or self.disks.rank == 0
+        continues = self.has_begun or bool(self.options.run_directory) or self.disks.rank == 0
         try:
             self.record = record = Record.read(self.run) if continues else Record()
             if self.resumes:

@@ -91,15 +91,16 @@ class Restart(Observer):
         return [each.replace("{checkpoint}", str(path)) for each in self.options.on_restart]
 
     def hand_over(self, reason: str) -> None:
-        """Collective, after the script. If a host leaves an elastic job, copies the latest
-        checkpoint to those that stay."""
-        if not (job.hosts and job.hosts.is_elastic and reason == "SIGTERM"):
+        """Collective, after the script. After a stop, copies the latest checkpoint to the other
+        disks, as a host may not come back. mpirun and Slurm would not leave the time for that."""
+        if job.hosts is None or reason not in ("SIGTERM", "SIGUSR1"):
             return
         if self.recorder is not None:
             self.recorder.end(True)
         try:
-            offers = Offers(self.options, self.directory, self.place)
-            Copies(offers, offers.latest(), self.stop, is_last=True).complete()
+            offers = Offers(self.options, self.directory, self.place, has_begun=True)
+            if offers.disks.are_separate:
+                Copies(offers, offers.latest(), self.stop, is_last=True).complete()
         except LockstepError as error:
             if error.status != CHECKPOINT:
                 raise

@@ -86,8 +86,8 @@ class Stop:
         """Returns the stop signal that this rank has received, or 0."""
         return max(self.handlers.received(), default=0) or self.file.requested
 
-    def is_signalled(self) -> bool:
-        return self._signal() > 0
+    def has_sigterm(self) -> bool:
+        return self._signal() == signal.SIGTERM
 
     def _name(self) -> str:
         return signal.Signals(self.requested or self._signal() or signal.SIGTERM).name
