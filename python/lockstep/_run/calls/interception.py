@@ -149,6 +149,9 @@ class Interception(Observer):
         is_sampled = marks.steps < FIRST_STEPS or (marks.steps + 1) & (marks.steps + 2) == 0
         counts = context.directory.rank == 0 and not context.groups.own_loop
         self.ledger.end_step(counts and (is_changed or is_sampled))
+        is_due = marks.steps >= FIRST_STEPS and marks.steps & (marks.steps - 1) == 0
+        if is_due and is_changed and self.ledger.has_reported:  # its share may have been early
+            context.report_ledger()
         if not self.has_lanes:  # an operator in Python takes as long as a small collective
             self.operators.register() if self.ledger.is_counting else self.operators.remove()
         if not self.passes.has_optimizer:
