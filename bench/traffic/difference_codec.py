@@ -30,9 +30,10 @@ def row(dtype: torch.dtype, rate: float) -> list[str]:
     masters = 0.02 * torch.randn(BYTES // width)
     moved = masters + rate * torch.randn_like(masters) / 3  # the usual size of Adam's updates
     old, new = (each.to(dtype).view(torch.uint8) for each in (masters, moved))
-    code = copies.encode(new, old, width)
+    encode = functools.partial(copies.encode, new, old, width, copies.new_bytes(0))
+    code = encode()
     cells = [str(dtype), f"{rate:g}", f"{100 * len(code) / BYTES:.1f}"]
-    cells.append(gigabytes_per_second(functools.partial(copies.encode, new, old, width)))
+    cells.append(gigabytes_per_second(encode))
     cells.append(gigabytes_per_second(functools.partial(copies.apply, code, old.clone(), width)))
     cells.append(gigabytes_per_second(functools.partial(copies.checksum, new)))
     with contextlib.suppress(ImportError):

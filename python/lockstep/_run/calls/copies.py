@@ -45,9 +45,11 @@ def checksum(data: Tensor) -> int:
     return int(library().lockstep_private_copy_checksum(*_span(data))) >> 1  # it fits int64
 
 
-def encode(now: Tensor, old: Tensor, width: int) -> Tensor:
-    """Returns the code of the difference, or `now` if that is no larger."""
-    code = new_bytes(len(now) + SLACK)
+def encode(now: Tensor, old: Tensor, width: int, code: Tensor) -> Tensor:
+    """Returns the code of the difference, or `now` if that is no larger. It writes to `code`, which
+    it enlarges if necessary, because touching new pages would take longer than encoding."""
+    if len(code) < len(now) + SLACK:
+        code.data = new_bytes(len(now) + SLACK)
     library().lockstep_private_encode_difference.restype = c_size_t
     arguments = *_span(now), _span(old)[0], width, _span(code)[0]
     size = library().lockstep_private_encode_difference(*arguments)
@@ -94,12 +96,13 @@ class Copies:
         self.own: dict[int, Copy] = {}
         self.by_checksum: dict[int, int] = {}
         self.kept: dict[tuple[int, int], Copy] = {}  # by source and slot
+        self.code = new_bytes(0)  # the buffer of encode()
         self.latest = NO_SLOT
         self.slots = self.round = self.sent = self.repairs = 0
 
     def end_round(self, keeps: bool) -> None:
         """Drops the copies that are long unused, or all unless it `keeps`. All members do so."""
-        self.round += 1
+        self.round, self.code = self.round + 1, self.code if keeps else new_bytes(0)
         oldest = self.round - UNUSED_ROUNDS if keeps else self.round
         self.room += sum(len(each.data) for each in self.own.values() if each.used < oldest)
         self.own = {slot: each for slot, each in self.own.items() if each.used >= oldest}
@@ -136,7 +139,7 @@ class Copies:
         if slot != NO_SLOT:
             old = self.own[slot]
             self.by_checksum.pop(old.checksum, None)
-            payload, successor = encode(data, old.data, width), old.successor
+            payload, successor = encode(data, old.data, width, self.code), old.successor
         elif len(data) <= self.room:
             slot, payload, successor = self.slots, data, NO_SLOT
             self.slots, self.room = self.slots + 1, self.room - len(data)
