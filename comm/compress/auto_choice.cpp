@@ -155,6 +155,7 @@ double AutoChoice::next_probe(const LevelCost& own, bool wants_move) {
   return is_probe_early_ && (is_refuted_ || !wants_move) ? 0 : duration_s / most_transfer_s(own);
 }
 
+/// Returns AutoDecision::parts. Their latencies may also fill the backward pass, which hides them.
 int AutoChoice::parts(const LevelCost& level) const {
   if (transfer_s_ == 0) return 0;
   const double busy_s = std::max(transfer_s_ * level.share, steps_.back().hidden_s);

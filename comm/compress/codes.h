@@ -186,7 +186,7 @@ LOCKSTEP_INLINE constexpr float plain_code(std::int32_t level, int bits) {
                            : static_cast<float>(level - plain_top(bits));
 }
 
-/// The nearest level, from 0 to 2^bits - 1. The clamped sum is positive, so cutting is flooring.
+/// The nearest level, from 0 to 2^bits - 1. Truncation floors all sums that the clamp keeps.
 LOCKSTEP_INLINE constexpr std::int32_t level_of(float scaled, int bits) {
   const auto level = static_cast<std::int32_t>(scaled + static_cast<float>(1 << (bits - 1)));
   return std::clamp(level, 0, (1 << bits) - 1);

@@ -80,7 +80,10 @@ def test_own_all_reduce_keeps_a_metric_and_an_overflow_and_the_replicas(scripts)
         results = [step(extra=0.1234567 * (rank + 1)) for _ in range(40)]
         spoil = lambda gradient: gradient.mul_(float("inf") if rank == 1 else 1)
         optimizer.step = lambda: None
-        assert not step(spoil)[1].isfinite().all() and step()[1].isfinite().all()
+        # The check samples only a few values, so a single one has to pass through the format.
+        spoil_one = lambda gradient: (spoil(gradient.view(-1)[1234:1235]), gradient)[1]
+        for each in spoil, spoil_one:
+            assert not step(each)[1].isfinite().all() and step()[1].isfinite().all()
         """,
         SAVE,
     )

@@ -18,7 +18,9 @@ __device__ __forceinline__ void load_squares(const std::uint16_t* block, Squares
     squares[row] = block == nullptr ? std::uint16_t{kUnitScale} : block[row * kColumns + own_column()];
 }
 
-/// Encodes x, and returns the scale. Null `words`: it stores nothing.
+/// Encodes x, and returns the scale, which undoes the codes' shrinkage. Null `words`: it stores nothing.
+/// Word w of a column is at w * kColumns + column. A block with a surprise stays plain: the rotation would
+/// put noise on a new zero, and a value without a unit would decode to 0.
 __device__ __forceinline__ std::uint16_t encode_column(const Column& x, const Squares& squares, int bits,
                                                        std::uint16_t* words) {
   const float extent = largest(x), factor = shrinking(extent);

@@ -192,7 +192,8 @@ class OwnCompressor:
         by the ranks unless `average` is false."""
         factor = 1 / ranks if getattr(instance, "average", True) else 1
         if hasattr(instance, "aggregate"):
-            result.copy_(instance.aggregate([each.clone() for each in tensors])).mul_(factor)
+            combined = instance.aggregate([each.clone() for each in tensors])
+            result.copy_(combined.reshape(result.shape)).mul_(factor)  # copy_() would broadcast
         else:
             result.zero_()
             for each in tensors:

@@ -23,6 +23,7 @@ from ..._base.library import library
 BLOCK, SLACK = 256, 20480  # kDifferenceBlock and kDifferenceSlack
 SKETCH = 128  # the values by which a source recognises an earlier version
 RELATED_SHARE = 1 / 8  # of equal values in two sketches; unrelated weights have a few per cent
+EXPECTED_SHARE = 1 / 2  # spares the search, so it must rule out that another slot is closer
 NO_SLOT = -1
 UNUSED_ROUNDS = 64  # after which a copy is dropped
 
@@ -117,8 +118,10 @@ class Copies:
             copy = self.own.get(slot)
             return copy is not None and len(copy.data) == len(data) and copy.event != event
 
+        # Calls usually repeat in order.
         expected = self.own[self.latest].successor if self.latest in self.own else NO_SLOT
-        if is_free(expected) and (self.own[expected].sketch == sketch).sum() > len(sketch) / 2:
+        enough = EXPECTED_SHARE * len(sketch)
+        if is_free(expected) and (self.own[expected].sketch == sketch).sum() > enough:
             return expected
         free = list(filter(is_free, self.own))
         if not free:

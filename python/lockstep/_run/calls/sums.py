@@ -34,6 +34,7 @@ from .sites import Found, Key, Segment, Site, gradients_in, named
 BLIND_ROUNDS, RECORDED_ROUNDS = 2, 2
 # It is repeated after this many rounds, or once so many in a row have had unexpected calls.
 OBSERVING_PERIOD, FIRST_PATIENCE = 1000, 8
+LAPSE_STEPS = 2  # without a call, after which an observation stops slowing every operator
 NO_SITE = -1
 
 
@@ -61,7 +62,7 @@ class Sums(Lane):
     @property
     def is_observing(self) -> bool:
         """Returns whether an observation is running. It lapses if the calls of the lane stop."""
-        return self.observed > 0 and self.marks.steps - self.last_step <= RECORDED_ROUNDS
+        return self.observed > 0 and self.marks.steps - self.last_step <= LAPSE_STEPS
 
     def begin(self) -> None:
         scatters = self.collective == REDUCE_SCATTER

@@ -36,10 +36,9 @@ class Witness:
             self.samples.appendleft(gradient.detach().take(places))
 
     def confirms(self, values: Tensor) -> bool:
-        """Returns whether the values fit the samples, which it then forgets. NaN and Inf do not, so
-        they reach a loss scaler exactly."""
+        """Returns whether the values fit the samples, which it then forgets. The zeros of an unused
+        parameter fit. NaN and Inf do not; at places that are not sampled, the formats keep them."""
         seen = values.take(self._places_on(values.device)).cpu().double()
-        # The zeros stand for a parameter that was unused.
         sums = torch.stack([*self.samples] or [seen * 0]).to(seen).cumsum(0)
         self.samples.clear()
         lengths = sums.square().sum(1) * seen.square().sum()
