@@ -137,6 +137,7 @@ def running(start_method):
         client.chmod(0o700)
         server = multiprocessing.get_context(start_method).Process(target=serve, args=(listener,))
         server.start()
+        listener.close()  # if the server dies, its clients then fail instead of waiting
         try:
             yield str(client)
         finally:

@@ -159,7 +159,8 @@ class Regions:
         self._replace(pieces, start, stop, _placed(runs, start, layout) if is_stored else [])
 
     def _replace(self, pieces: list[Piece], start: int, stop: int, new: Iterable[Piece]) -> None:
-        old = pieces[place := self._overlapping(pieces, start, stop)]
+        place = self._overlapping(pieces, start, stop)
+        old = pieces[place]
         before = [each.within(0, start) for each in old[:1] if each.start < start]
         after = [each.within(stop, each.stop) for each in old[-1:] if each.stop > stop]
         pieces[place] = [each for each in (*before, *new, *after) if each.source != UNKNOWN]
