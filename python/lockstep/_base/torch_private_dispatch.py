@@ -48,7 +48,9 @@ def functional_group(name: object) -> Any:
 
 def precede_functional_collectives(kernels: Mapping[str, Callable[..., Any]]) -> Any:
     """Passes each call of these operators to a kernel, whose first argument executes it. Returns
-    what remove_kernels() takes. It does nothing before PyTorch 2.4."""
+    what remove_kernels() takes, or None before PyTorch 2.4."""
+    if torch.__version__ < "2.4":
+        return None
     library: Any = torch.library.Library(FUNCTIONAL, "IMPL")
     key = torch._C.DispatchKey.BackendSelect
 
@@ -59,7 +61,7 @@ def precede_functional_collectives(kernels: Mapping[str, Callable[..., Any]]) ->
 
         return uncompiled(call)
 
-    for name, kernel in kernels.items() if torch.__version__ >= "2.4" else ():
+    for name, kernel in kernels.items():
         if operator := getattr(getattr(torch.ops, FUNCTIONAL), name, None):
             library.impl(name, kernel_of(operator.default, kernel), key.name, with_keyset=True)
     return library
