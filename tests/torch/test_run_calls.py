@@ -10,6 +10,7 @@ from scripted import DDP_SCRIPT, SCRIPTS
 
 DRAWS = int(os.environ.get("LOCKSTEP_DRAWS", 0))
 LINK = "--set=debug.link=100Gbit,1us"  # each rank is a node
+needs_tracing = pytest.mark.skipif(torch.__version__ < "2.2", reason="cannot trace gradients")
 needs_backend = pytest.mark.skipif(torch.__version__ < "2.16", reason="needs Lockstep's backend")
 OWN = """
 import sys, torch, torch.distributed as dist
@@ -73,6 +74,8 @@ def test_only_gradients_are_rounded_in_drawn_scripts(scripts, ranks):
         assert rounded_others(scripts.saved("exact", 1)[0][: len(control)], control)
 
 
+@pytest.mark.basic
+@needs_tracing
 def test_own_all_reduce_keeps_a_metric_and_an_overflow_and_the_replicas(scripts):
     scripts.write(
         OWN,
@@ -98,6 +101,7 @@ def test_own_all_reduce_keeps_a_metric_and_an_overflow_and_the_replicas(scripts)
     assert own[-1][0] == pytest.approx(exact[-1][0], rel=0.05)
 
 
+@pytest.mark.basic
 def test_untraced_sum_stays_exact_and_names_its_declaration(scripts):
     scripts.write(OWN, "results = [step(lambda each: each.clamp(-1, 1)) for _ in range(30)]", SAVE)
     scripts.run("--set=compress.name=int8", "train.py", "own", ranks=2)
@@ -112,6 +116,7 @@ def test_untraced_sum_stays_exact_and_names_its_declaration(scripts):
     assert "collectives.gradients is not applied to train.py:1," in scripts.log
 
 
+@needs_tracing
 def test_a_step_for_each_group_of_parameters_causes_no_warning(scripts):
     groups = "optimizer.zero_grad(), [optimizer.step() for _ in range(7)]"
     scripts.write(OWN, f"for _ in range(30): step(), {groups}")
@@ -119,6 +124,7 @@ def test_a_step_for_each_group_of_parameters_causes_no_warning(scripts):
     assert 25 < shares(scripts)[-1] < 28 and "not applied" not in scripts.log
 
 
+@needs_tracing
 def test_a_rank_that_takes_another_line_does_not_block_the_others(scripts):
     scripts.write(
         OWN,
@@ -144,12 +150,14 @@ def test_auto_leaves_the_weights_of_torchrun_on_a_fast_link(scripts):
 
 
 def run_auto_on_a_slow_link(scripts):
-    """A probe of 5 % of a step lasts about 5 ms, which must exceed the machine's own delays."""
+    """The probes and the saving must exceed the machine's own delays. Those show as a latency, or
+    as a trial that its further rounds of messages have spoilt."""
 
     def attempt(factor):
-        scripts.run("--set=compress.name=auto", f"--set=debug.link={10 / factor}Mbit,50us", ranks=2)
+        scripts.run("--set=compress.name=auto", f"--set=debug.link={4 / factor}Mbit,50us", ranks=2)
         latencies = re.findall(r"its latency is ([\d.]+) ms", scripts.log)
-        require_on_time(all(float(each) < factor for each in latencies), scripts.log)
+        is_delayed = any(float(each) >= factor for each in latencies) or "It returns" in scripts.log
+        require_on_time(not is_delayed, scripts.log)
 
     with_growing_margin(attempt)
 
@@ -270,7 +278,7 @@ def test_frozen_tensors_of_one_size_keep_their_own_copies(scripts):
         dist.init_process_group("gloo")
         first, second = torch.randn(2, 8192).bfloat16()
         weight = torch.ones(1, requires_grad=True)
-        optimizer = torch.optim.SGD([weight])
+        optimizer = torch.optim.SGD([weight], lr=0.001)
         for step in range(40):
             dist.broadcast(first, 0)
             weight.sum().backward()
@@ -288,7 +296,7 @@ def test_a_view_of_a_parameter_is_gathered_as_in_nanochat(scripts):
         import torch, torch.distributed as dist
         dist.init_process_group("gloo")
         weight = torch.zeros(2, 8192, requires_grad=True)
-        optimizer = torch.optim.SGD([weight])
+        optimizer = torch.optim.SGD([weight], lr=0.001)
         for step in range(16):
             weight.sum().backward()
             with torch.no_grad():
