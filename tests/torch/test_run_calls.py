@@ -102,6 +102,7 @@ def test_own_all_reduce_keeps_a_metric_and_an_overflow_and_the_replicas(scripts)
 
 
 @pytest.mark.basic
+@needs_tracing
 def test_untraced_sum_stays_exact_and_names_its_declaration(scripts):
     scripts.write(OWN, "results = [step(lambda each: each.clamp(-1, 1)) for _ in range(30)]", SAVE)
     scripts.run("--set=compress.name=int8", "train.py", "own", ranks=2)
@@ -232,6 +233,7 @@ def test_ledger_of_several_nodes_leaves_out_a_model_within_one(scripts, compress
     assert list(ledger(scripts)) == ["weights"]
 
 
+@pytest.mark.basic
 @pytest.mark.parametrize("compressor", ["none", "int8"])
 def test_ledger_spreads_a_periodic_call_over_its_steps_and_omits_a_single_one(scripts, compressor):
     steps = """
@@ -271,6 +273,7 @@ def test_a_damaged_copy_is_caught_and_repaired(scripts):
     assert repairs > 5 and "has replaced a damaged copy" in scripts.log
 
 
+@pytest.mark.skipif(torch.__version__ < "2.2", reason="needs bf16 in Gloo")
 def test_frozen_tensors_of_one_size_keep_their_own_copies(scripts):
     scripts.write(
         """

@@ -34,10 +34,7 @@ def written_arguments(operator: Any) -> list[tuple[int, str]]:
 
 
 def can_observe() -> bool:
-    """Returns whether a dispatch mode would leave compiled functions as they are, and a storage
-    keeps its Python object, by which it is recognised."""
-    if torch.__version__ < "2.2":
-        return False
+    """Returns whether a dispatch mode would leave compiled functions as they are."""
     return hasattr(TorchDispatchMode, "ignore_compile_internals") or not compiled_wrapper_class()
 
 

@@ -26,7 +26,7 @@ from ..._base.user_code import is_script_thread
 from .. import patches
 from ..compression.average import COMPRESSIBLE
 from ..distributed import ddp
-from ..distributed.context import Context
+from ..distributed.context import CAN_COMPRESS_SUMS, Context
 from ..distributed.worker import NAME as WORKER_NAME
 from ..observers import Observer
 from . import functional
@@ -114,7 +114,7 @@ class Interception(Observer):
     def install(self) -> None:
         """Wraps the calls, unless there is nothing to count or to serve."""
         options, plan = self.context.options, self.context.options.compression
-        self.compresses = self.context.compresses and plan.suits_any_layout
+        self.compresses = self.context.compresses and plan.suits_any_layout and CAN_COMPRESS_SUMS
         self.has_lanes = self.compresses or bool(options.lossless)
         if len(self.context.groups.everyone) == 1 or not (self.has_lanes or options.measures):
             return

@@ -6,6 +6,8 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, field
 from typing import Any, Protocol
 
+import torch
+
 from ..._base.audit.levels import Findings
 from ..._base.compression_plan import CompressionPlan
 from ..._base.settings import for_library
@@ -18,6 +20,8 @@ from .groups import Groups
 
 # These do not keep the zeros of a gradient.
 NOISY = ("powersgd", "ef_sign", "sign_vote")
+# Before, a storage does not keep its Python object, by which a gradient is traced.
+CAN_COMPRESS_SUMS = torch.__version__ >= "2.2"
 LEAST_DEADLINE_S = 1800  # for a slow first step
 
 
@@ -140,7 +144,9 @@ class Context:
         is_used = self.averages or self.groups.own_loop
         if self.compresses and not (is_used or self.reasons):
             others = "other sums take only auto, bf16, fp16, int8, int4 or int2"
-            if self.options.compression.suits_any_layout:
+            if not CAN_COMPRESS_SUMS:
+                others = "other sums need PyTorch 2.2"
+            elif self.options.compression.suits_any_layout:
                 others = "none of its large all-reduces or reduce-scatters recurs"
             self.warn_not_applied(
                 f"{' to gradients' if self.gathers else ''}: the script uses neither "
