@@ -67,7 +67,7 @@ def test_rule_trains_in_stages_on_two_nodes(scripts):
     nodes = "debug.link=10Gbit,5us", "debug.ranks_per_node=2"
     rule = "sync.name=local_sgd", "sync.period=4", "compress.name=int4"
     assert train(scripts, "ddp", *rule, *nodes, ranks=4) < 0.5
-    assert "out of a node" in scripts.log
+    assert "minimum traffic between nodes" in scripts.log
 
 
 def test_audit_finds_a_broken_exchange(scripts):

@@ -152,19 +152,10 @@ def test_the_search_finds_private_names(source):
 
 
 def test_every_name_of_the_module_is_tested():
-    defined = set(
-        re.findall(
-            r"^(?:def |class )?([A-Za-z]\w*)(?:\(|:| =)",
-            MODULE.read_text() + FSDP_MODULE.read_text() + DISPATCH_MODULE.read_text(),
-            re.M,
-        )
-    )
-    files = Path(__file__).parent.glob("test_torch_private*.py")
-    tested = set(
-        re.findall(
-            r"\bprivate(?:_fsdp|_dispatch)?\.(\w+)", "".join(each.read_text() for each in files)
-        )
-    )
+    source = MODULE.read_text() + FSDP_MODULE.read_text() + DISPATCH_MODULE.read_text()
+    defined = set(re.findall(r"^(?:def |class )?([A-Za-z]\w*)(?:\(|:| =)", source, re.M))
+    tests = "".join(e.read_text() for e in Path(__file__).parent.glob("test_torch_private*.py"))
+    tested = set(re.findall(r"\bprivate(?:_fsdp|_dispatch)?\.(\w+)", tests))
     assert defined - tested == {"F", "Scope", "Tensors"}  # only for annotations
 
 

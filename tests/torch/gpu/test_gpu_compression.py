@@ -168,7 +168,8 @@ def test_rule_on_two_nodes_saves_the_average_while_the_others_wait(scripts):
     settings = ["compress.name=int4", "sync.name=diloco", "sync.period=8", *TWO_NODES]
     results = train(scripts, settings, "cuda", 4)
     saved = torch.load(scripts.path / "last.pt", map_location="cpu")["3.weight"]
-    assert all(each.equal(saved) for each in results) and "out of a node" in scripts.log
+    assert all(each.equal(saved) for each in results)
+    assert "minimum traffic between nodes" in scripts.log
 
 
 def test_audit_finds_a_broken_exchange_on_the_gpu(scripts):
