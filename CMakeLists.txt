@@ -1,6 +1,6 @@
 # Lockstep: MPI-native distributed data-parallel training. One library per top-level directory; links point down only
 # (docs/architecture.md has the layers). tests/project/layering.sh checks the includes.
-cmake_minimum_required(VERSION 3.25)
+cmake_minimum_required(VERSION 4.4)
 project(lockstep VERSION 0.9.0 LANGUAGES C CXX)
 
 if(NOT CMAKE_BUILD_TYPE)

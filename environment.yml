@@ -5,9 +5,9 @@ channels:
   - nodefaults
 dependencies:
   - mpich
-  - gxx
+  - gxx>=16
   - binutils
-  - cmake>=3.25
+  - cmake>=4.4
   - ninja
   - pkg-config
   - hdf5=*=nompi*

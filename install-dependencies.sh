@@ -34,7 +34,7 @@ missing_apt_packages() {
 
 # Prints what is missing.
 use_installed() {
-  check_cmake || return
+  check_toolchain || return
   [ -n "$(missing_apt_packages)" ] || return 0
   # The user may have configured the build with paths of their own.
   if [ -f build/release/cmake_install.cmake ] && cmake/configure.sh release >/dev/null 2>&1; then return 0; fi
@@ -68,7 +68,6 @@ use_apt() {
     echo "installing with apt: ${missing[*]}"
     { "${apt[@]}" update && "${apt[@]}" install -y --no-install-recommends "${missing[@]}"; } </dev/null >/dev/null || return
   fi
-  check_cmake
 }
 
 # Packaged headers have old timestamps, so objects that were compiled against another MPI or CUDA would look up to date.
@@ -99,7 +98,8 @@ use_conda() {
   mpi=${mpi:-$(recorded mpi "$conda_record")} cuda=${cuda:-$(recorded cuda "$conda_record")}
   mapfile -t packages < <(sed -n '/^dependencies:/,$s/^  - \([^ ]*\).*/\1/p' environment.yml | grep -vx mpich)
   packages+=("${mpi:=mpich}")
-  [ "${cuda:=none}" = none ] || packages+=("cuda-version=$cuda" "${cuda_packages[@]}")
+  # nvcc limits the version of the compiler in its environment.
+  [ "${cuda:=none}" = none ] || packages=("${packages[@]/#gxx*/gxx>=14}" "cuda-version=$cuda" "${cuda_packages[@]}")
   # The prefix is recorded because an environment does not work after a move.
   record=$(printf '%s\n' "prefix $conda_prefix" "mpi $mpi" "cuda $cuda" "packages ${packages[*]}")
   [ "$record" != "$(cat "$conda_record" 2>/dev/null)" ] || return 0
@@ -165,7 +165,7 @@ wants_cuda=true
 cmake/cuda.sh wanted || { [ $? -eq 1 ] && wants_cuda=false; } || exit 2
 
 case $method in
-  auto) { use_installed || use_apt || use_conda_with_cuda; } && provide_cuda ;;
+  auto) { use_installed || { use_apt && check_toolchain; } || use_conda_with_cuda; } && provide_cuda ;;
   apt) use_apt ;;
   conda) use_conda_with_cuda && provide_cuda ;;
 esac && exit
@@ -176,7 +176,7 @@ install-dependencies: cannot install the dependencies. Do one of the following, 
   - Without root: put micromamba, mamba or conda on PATH ('module avail conda miniforge', or install Miniforge in your home
     directory), on a host that can reach conda-forge.
   - Load the modules that provide the missing dependencies, or add their prefixes to CMAKE_PREFIX_PATH.
-  - On Debian 12, Ubuntu 24.04 or newer: sudo ./install-dependencies.sh --apt
+  - With GCC 16 and CMake 4.4, on Debian 12, Ubuntu 24.04 or newer: sudo ./install-dependencies.sh --apt
 docs/guides/install.md lists the dependencies, and also covers Spack and Apptainer.
 END
 exit 1

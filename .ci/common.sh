@@ -82,7 +82,7 @@ require_history() {
 # Installs clang-tidy and what the CPU build needs with every option, and configures that build in build/tidy/release.
 prepare_tidy() {
   require_history
-  use_tool clang-tidy==23.1.7
+  use_tool clang-tidy==23.1.8
   clang-tidy --version >/dev/null
   cmake -B build/tidy/release --preset release -DLOCKSTEP_BENCH=ON >/dev/null
 }

@@ -167,7 +167,7 @@ def check(unit: Unit, lines: Lines) -> bool:
     """Prints the findings, and returns whether there were none."""
     ranges = [line_filter(unit, name, numbers) for name, numbers in lines.items()]
     # Clang needs the headers of GCC too, because each compiler ships its own omp.h.
-    gcc_headers = output_of(unit.command[0], "-print-file-name=include").strip()
+    gcc_headers = Path(output_of(unit.command[0], "-print-file-name=include").strip())
     options = [
         "--quiet",
         "--config-file=.clang-tidy",
@@ -181,6 +181,7 @@ def check(unit: Unit, lines: Lines) -> bool:
         "--",
         *unit.command[1:],
         f"-idirafter{gcc_headers}",
+        f"--gcc-install-dir={gcc_headers.parent}",  # its libstdc++, rather than the system's
     ]
     result = subprocess.run(command, capture_output=True, text=True)
     print(result.stdout + (result.stderr if result.returncode else ""), end="", flush=True)

@@ -44,7 +44,7 @@ bool is_training_script(const std::string& file) {
   std::ifstream lines = open_if_regular(file);
   bool trains = false;
   for (std::string line; read_line(lines, line);) {
-    const auto has = [&](const char* text) { return line.find(text) != std::string::npos; };
+    const auto has = [&](const char* text) { return line.contains(text); };
     const bool imports =
         line.starts_with("from ") && line.find("model", line.find(" import ")) != std::string::npos;
     if (line.starts_with("def model(") || imports) return false;

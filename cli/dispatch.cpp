@@ -129,7 +129,7 @@ bool writes_start_outcome() {
 
 void print_error(const Context& context, const Error& error, const std::string& origin) {
   const std::string what = error.what(), where = origin.empty() ? "" : " [" + origin + "]";
-  const bool traceback = what.find("\nTraceback") != std::string::npos;
+  const bool traceback = what.contains("\nTraceback");
   std::fprintf(stderr, "\nlockstep: %s error%s: %s\n", fault_name(error.fault()), where.c_str(),
                (traceback ? what : readable(what)).c_str());
   if (!error.hint().empty()) std::fprintf(stderr, "  hint: %s\n", error.hint().c_str());

@@ -15,7 +15,7 @@ namespace lockstep::cli {
 
 namespace {
 
-/// "g++ 12.2.0" or "clang++ 14.0.6".
+/// "g++ 16.2.0" or "clang++ 22.1.0".
 std::string compiler() {
 #ifdef __clang__
   return "clang++ " __clang_version__;

@@ -129,7 +129,7 @@ void show_state(const auto& read, const auto& is_over, const auto& screen_of, do
 /// empty.
 std::string named_sweep(const std::string& word) {
   if (!slurm::sweep_members(word).empty()) return word;
-  if (word.find('_') != std::string::npos || !watch::is_job_id(word)) return "";
+  if (word.contains('_') || !watch::is_job_id(word)) return "";
   for (const auto& run : directory_entries("runs"))
     if (run.string().ends_with("-" + word) && !slurm::sweep_members(run).empty()) return run;
   return "";

@@ -1,8 +1,9 @@
 # How every target of the project is compiled.
 
-set(CMAKE_CXX_STANDARD 20)
+set(CMAKE_CXX_STANDARD 23)
 set(CMAKE_CXX_STANDARD_REQUIRED ON)
 set(CMAKE_CXX_EXTENSIONS OFF)
+set(CMAKE_CXX_SCAN_FOR_MODULES OFF) # there are none, and the scan preprocesses every source again
 set(CMAKE_POSITION_INDEPENDENT_CODE ON)
 
 add_library(lockstep_compile INTERFACE)
@@ -28,13 +29,6 @@ target_compile_options(
             -pthread>)
 # By default g++ starts collecting garbage at 128 MiB, which costs an eighth of the compile time.
 target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANG_AND_ID:CXX,GNU>:--param=ggc-min-heapsize=786432>)
-if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 13)
-  # g++ 12 mistakes inlined std::string assignments for overlapping copies (GCC bug 105329).
-  target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANGUAGE:CXX>:-Wno-restrict>)
-elseif(CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
-  # g++ 16 reports an ordinary lambda that calls through a constexpr function pointer, such as vectorised<>.
-  target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANGUAGE:CXX>:-Wno-invalid-constexpr>)
-endif()
 # Clang warns of every LOCKSTEP_IVDEP loop that it has unrolled or left scalar.
 target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANG_AND_ID:CXX,Clang,IntelLLVM>:-Wno-pass-failed>)
 if(LOCKSTEP_WERROR)

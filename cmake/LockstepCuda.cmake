@@ -10,10 +10,7 @@ if(NOT cuDNN_FOUND OR NOT cuDNNFrontend_FOUND)
 endif()
 message(STATUS "CUDA build: ${CMAKE_CUDA_COMPILER} ${CUDAToolkit_VERSION}, architectures ${CMAKE_CUDA_ARCHITECTURES}, NCCL ${NCCL_VERSION}")
 
-if(NOT CMAKE_CUDA20_STANDARD_COMPILE_OPTION)  # CMake 3.25 does not know that nvcc speaks C++20 since 12.0
-  set(CMAKE_CUDA20_STANDARD_COMPILE_OPTION "-std=c++20")
-  set(CMAKE_CUDA20_EXTENSION_COMPILE_OPTION "-std=c++20")
-endif()
+# The newest that CUDA 12 and 13.0 know. It also applies to the headers that kernels include.
 set(CMAKE_CUDA_STANDARD 20)
 
 target_compile_options(

@@ -17,8 +17,8 @@ set(LOCKSTEP_COMMON_HEADERS
     <algorithm> <array> <atomic> <charconv> <chrono> <cmath> <condition_variable> <deque> <filesystem> <fstream> <functional> <map>
     <memory> <mutex> <numeric> <optional> <set> <span> <sstream> <string> <thread> <variant> <vector> <spdlog/fmt/fmt.h>)
 
-# lockstep_profile(name [OPTIONS ...] [LINKS ...] [HEADERS ...]): compile options with a precompiled header of their own. g++ 12 crashes
-# on a header that was precompiled at another optimisation level.
+# lockstep_profile(name [OPTIONS ...] [LINKS ...] [HEADERS ...]): compile options with a precompiled header of their own. A header is
+# valid only at the optimisation level with which it was precompiled.
 function(lockstep_profile name)
   cmake_parse_arguments(arg "" "" "OPTIONS;LINKS;HEADERS" ${ARGN})
   add_library(lockstep_${name}_options INTERFACE)

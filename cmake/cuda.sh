@@ -3,7 +3,8 @@
 #   cuda.sh wanted          succeeds if this installation should be a CUDA build
 #   cuda.sh version         prints the CUDA version to install
 #   cuda.sh architectures   prints those of this machine's GPUs, as in CMAKE_CUDA_ARCHITECTURES; nothing if they are unknown
-#   cuda.sh nvcc            prints the first nvcc that suits the driver, the GPUs and the C++ compiler
+#   cuda.sh nvcc            prints the first nvcc that suits the driver and the GPUs, and has a host compiler
+#   cuda.sh host NVCC       prints the newest g++ that this nvcc supports, or CUDAHOSTCXX
 #   cuda.sh install         installs what is missing in build/cuda-libraries and build/cuda-toolkit; fails without a toolkit or NCCL
 #   cuda.sh install-in DIR  installs CUDA 13 and all libraries there, whatever the system has (for packaging/wheel/build.sh)
 # LOCKSTEP_CUDA is auto (the default: if there is a supported GPU), on, off, or a version such as 12.9, which implies on.
@@ -52,12 +53,24 @@ version() {
 
 major_of() { "$1" --version 2>/dev/null | sed -n 's/.*release \([0-9]*\)\..*/\1/p' | grep .; }
 
+# NVIDIA supports a release of GCC long after it appears, so the kernels may need an older one than the other sources.
+find_host_compiler() {
+  local architecture compiler candidates=("${CXX:-g++}" g++ g++-{15..11} /usr/bin/g++)
+  [ -z "${CUDAHOSTCXX:-}" ] || candidates=("$CUDAHOSTCXX")
+  architecture=$(architectures)
+  for compiler in "${candidates[@]}"; do
+    compiler=$(type -P "$compiler") || continue
+    "$1" -ccbin "$compiler" -std=c++20 ${architecture:+"-arch=sm_${architecture##*;}"} -ptx -x cu -include cublasLt.h -include nvrtc.h \
+      /dev/null -o /dev/null &>/dev/null && echo "$compiler" && return
+  done
+  return 1
+}
+
 suits() {
-  local major newest architecture
+  local major newest
   major=$(major_of "$1") && newest=$(driver_cuda) && ((major >= 12)) || return 1
   if [[ $request == 1* ]]; then ((major == ${request%%.*})); else ((major <= ${newest:-major})); fi || return 1
-  architecture=$(architectures)
-  "$1" -std=c++20 ${architecture:+"-arch=sm_${architecture##*;}"} -ptx -x cu -include cublasLt.h -include nvrtc.h /dev/null -o /dev/null &>/dev/null
+  find_host_compiler "$1" >/dev/null
 }
 
 find_nvcc() {
@@ -129,7 +142,8 @@ install() {
   local nvcc major missing wheels=()
   mkdir -p build && : >"$log"
   nvcc=$(find_nvcc) || { install_toolkit && nvcc=$(find_nvcc); } ||
-    { echo "There is no CUDA Toolkit (12 or newer) that supports this driver, these GPUs and the g++ on PATH." && return 1; }
+    { echo "There is no CUDA Toolkit (12 or newer) that supports this driver, these GPUs and a g++ on PATH." \
+      "CUDA 12.9 needs g++ 14 or older, and 13.0 needs 15 or older: set CUDAHOSTCXX, or run ./install-dependencies.sh --conda." && return 1; }
   major=$(major_of "$nvcc")
   [ -f "$libraries/cuda-$major" ] || rm -rf "$libraries"
   missing=" $(missing_libraries "$nvcc") " || return
@@ -152,6 +166,7 @@ case ${1:-} in
   version) version ;;
   architectures) architectures ;;
   nvcc) find_nvcc ;;
+  host) find_host_compiler "${2:?give nvcc}" ;;
   install) install ;;
   install-in) install_in "${2:?give the directory}" ;;
   *) sed -n '2,/^set/s/^# //p' cmake/cuda.sh >&2 && exit 2 ;;

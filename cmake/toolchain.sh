@@ -17,11 +17,18 @@ if command -v ninja >/dev/null; then
   export CMAKE_GENERATOR=${CMAKE_GENERATOR:-Ninja} # an existing build directory keeps its generator
 fi
 
+# require_version NAME OLDEST FOUND ADVICE
+require_version() {
+  printf '%s\n' "$2" "${3:-0}" | sort -CV && return
+  echo "$1 $2 or newer is required (found: ${3:-none}). $4"
+  return 1
+}
+
 # An older CMake only reports that it cannot parse the presets.
 check_cmake() {
-  local version
-  version=$(cmake --version 2>/dev/null | sed -n '1s/.* version //p') || true
-  printf '%s\n' 3.25 "${version:-0}" | sort -CV && return
-  echo "CMake 3.25 or newer is required (found: ${version:-none}). Load a cmake module, or run 'pip install cmake'."
-  return 1
+  require_version CMake 4.4 "$(cmake --version 2>/dev/null | sed -n '1s/.* version //p')" "Load a cmake module, or run 'pip install cmake'."
+}
+
+check_toolchain() {
+  check_cmake && require_version GCC 16 "$("${CXX:-c++}" -dumpversion 2>/dev/null)" "Load a gcc module, or set CC and CXX."
 }

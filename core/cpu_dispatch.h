@@ -1,7 +1,6 @@
 // Run-time choice of the instruction set for hot loops, without -march=native. A loop is inlined into one
-// clone per instruction set. The target_clones attribute would not do: g++ 11 cannot select x86-64 levels,
-// and Clang cannot clone templates. CMake sets LOCKSTEP_TARGET_CLONES on x86-64, except in instrumented
-// builds.
+// clone per instruction set. The target_clones attribute would not do: Clang cannot clone templates. CMake
+// sets LOCKSTEP_TARGET_CLONES on x86-64, except in instrumented builds.
 #pragma once
 
 #include <type_traits>

@@ -326,7 +326,7 @@ void add_launcher_words(launch::JobLauncher::Kind kind, Script& script) {
     std::string words;
     for (const std::string& word : launch::launcher_words({.kind = kind, .mpi = "$mpi", .mpirun = "$mpirun"},
                                                           {.ranks = "$ranks", .cpus_per_rank = cpus}))
-      words += word.find('$') == std::string::npos ? " " + word : " \"" + word + '"';
+      words += !word.contains('$') ? " " + word : " \"" + word + '"';
     return "launch+=(" + words.substr(1) + ")";
   };
   script.line(R"(add_launcher() { if [ -n "$cpus_are_pooled" ]; then )" + command_with("") + "; else " +

@@ -89,7 +89,7 @@ std::string folder_name(const std::string& text) {
   std::string name = text;
   for (char& c : name) {
     const bool kept = (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') ||
-                      std::string("._=+,@-").find(c) != std::string::npos;
+                      std::string("._=+,@-").contains(c);
     if (!kept) c = '_';
   }
   return name;

@@ -1,4 +1,4 @@
-# Runs .ci/run on Debian 12, whose compiler and libraries produced the hashes in tests/compat.
+# Runs .ci/run on Debian 12, whose libraries produced the hashes in tests/compat.
 name: Run
 
 on:
@@ -33,17 +33,17 @@ jobs:
       - name: Install git and Python
         run: |
           apt-get update -qq
-          apt-get install -y -qq --no-install-recommends bzip2 ca-certificates curl git python3-dev python3-pip python3-venv xz-utils
+          apt-get install -y -qq --no-install-recommends bzip2 ca-certificates curl git libc6-dev python3-dev python3-pip python3-venv xz-utils
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the linters compare with the first release
           persist-credentials: false
-      - if: inputs.release || contains(fromJSON('["aarch64", "conda", "containers", "cuda", "lint", "manual", "torch", "wheel"]'), inputs.stage)
-        uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba
+      - run: .ci/install-toolchain
       - if: ${{ !inputs.release }}
         run: .ci/run ${STAGE:+"$STAGE"}
       - if: inputs.release

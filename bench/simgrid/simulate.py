@@ -92,7 +92,7 @@ def build(core_library: pathlib.Path, directory: pathlib.Path) -> None:
     libraries = subprocess.check_output(
         ["pkg-config", "--cflags", "--libs", "spdlog", "yaml-cpp"], text=True
     )
-    options = ["-std=c++20", "-O1", "-w", "-DSMPI_NO_OVERRIDE_MALLOC", f"-I{ROOT}"]
+    options = ["-std=c++23", "-O1", "-w", "-DSMPI_NO_OVERRIDE_MALLOC", f"-I{ROOT}"]
     subprocess.run(
         ["smpicxx", *options, unit, core_library, *shlex.split(libraries), "-o", "plans"],
         cwd=directory,

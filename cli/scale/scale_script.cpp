@@ -34,7 +34,7 @@ namespace fs = std::filesystem;
 bool provides_model(const std::string& code) {
   constexpr std::size_t kLongestLine = 200;  // std::regex recurses once per character
   static const std::regex kDefines(R"(^def model\((?!\)))"), kImports(R"(^from \S+ import .*(\bmodel\b|\*))");
-  const auto has = [&](const char* text) { return code.find(text) != std::string::npos; };
+  const auto has = [&](const char* text) { return code.contains(text); };
   if (has("init_process_group")) return false;
   const bool runs = has("__main__") || has(".step(") || has(".fit(") || has(".train(");
   std::istringstream lines(code);
@@ -99,7 +99,7 @@ scaling::Wanted script_points(const ScaleRequest& request, const ScriptSettings&
   for (const auto& swept : wanted.settings)
     for (const std::string& each : scaling::without_arguments(request.script, swept))
       if (const std::string key = each.substr(0, each.find('='));
-          key.find('.') == std::string::npos && key != "preset" && key != "sync")
+          !key.contains('.') && key != "preset" && key != "sync")
         throw Error(Fault::config, "--sweep " + excerpt(key) + " is neither a setting nor a placeholder",
                     "to vary an argument, write {" + excerpt(key) + "} in the script's command");
   return wanted;

@@ -85,7 +85,7 @@ namespace {
 bool has_gpu_type(const std::string& word, const std::string& next) {
   const std::string option = "--gpus-per-node";
   const std::string value = word == option ? next : word.starts_with(option + "=") ? word : "";
-  return value.find(':') != std::string::npos;
+  return value.contains(':');
 }
 
 /// Whether `word`, which follows `--`, begins a script's command line. After a config, -m is sbatch's.
@@ -121,7 +121,7 @@ SlurmArguments split_slurm_arguments(const std::vector<std::string>& arguments) 
     const auto option = find_option(usage, word);
     const bool ours = option && option->name != "config" &&
                       !has_gpu_type(word, i + 1 < arguments.size() ? arguments[i + 1] : "");
-    value_of_sbatch = !ours && word.find('=') == std::string::npos;
+    value_of_sbatch = !ours && !word.contains('=');
     (ours ? words.ours : words.sbatch).push_back(ours ? word : launch::sbatch_quote(word));
     if (ours && option->value_follows && i + 1 < arguments.size()) words.ours.push_back(arguments[++i]);
   }

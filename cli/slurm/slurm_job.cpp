@@ -32,9 +32,8 @@ std::string job_text(const Options& job, std::string_view key) {
   if (key != "apptainer" && key != "pyxis") return job.text(key);
   const std::string& text = job.text(key);
   std::error_code unknown;
-  const bool is_file =
-      fs::is_regular_file(text, unknown) || text.starts_with('.') ||
-      (text.find(':') == std::string::npos && (key == "apptainer" || text.ends_with(".sqsh")));
+  const bool is_file = fs::is_regular_file(text, unknown) || text.starts_with('.') ||
+                       (!text.contains(':') && (key == "apptainer" || text.ends_with(".sqsh")));
   return is_file ? absolute_container_path(text) : text;
 }
 

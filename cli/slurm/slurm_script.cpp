@@ -54,9 +54,7 @@ std::string last_submission(const std::string& run) {
   return !run.empty() && std::filesystem::exists(file, unknown) ? read_config_text(file) : "";
 }
 
-bool is_script_submission(const std::string& text) {
-  return text.find("\nscript.command: ") != std::string::npos;
-}
+bool is_script_submission(const std::string& text) { return text.contains("\nscript.command: "); }
 
 Config script_job_config(const std::string& submission, const std::vector<std::string>& overrides) {
   Schema schema = default_loop_config().schema();

@@ -1,4 +1,4 @@
-cmake_minimum_required(VERSION 3.16)
+cmake_minimum_required(VERSION 3.16...4.4)
 project(fit_line CXX)
 
 find_package(Lockstep REQUIRED)

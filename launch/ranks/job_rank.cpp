@@ -118,10 +118,10 @@ bool JobRank::another_rank_may_save(int ranks) const {
 /// Reads the same files as Slurm's plugins for cgroup v1 and v2.
 bool exceeded_memory_limit(std::istream& groups, const std::filesystem::path& root) {
   for (std::string line; std::getline(groups, line);) {
-    if (line.find("/step_") == std::string::npos) continue;
+    if (!line.contains("/step_")) continue;
     const std::string group = line.substr(line.find('/') + 1);
     if (line.starts_with("0::") && counts_oom_kill(root / group / "memory.events")) return true;
-    const bool is_v1 = line.find(":memory:") != std::string::npos;
+    const bool is_v1 = line.contains(":memory:");
     if (is_v1 && counts_oom_kill(root / "memory" / group / "memory.oom_control")) return true;
   }
   return false;

@@ -88,7 +88,7 @@ RunState script_state(const fs::path& run, const std::string& checkpoints) {
 LaunchResult result_from(const trainer::RunOutcome& outcome, int code) {
   // The supervisor takes a status as the sign that the ranks have connected.
   const bool is_starting = outcome.status == "running" && outcome.launch == trainer::kStartingLaunch;
-  const auto mentions = [&](const char* mark) { return outcome.error.find(mark) != std::string::npos; };
+  const auto mentions = [&](const char* mark) { return outcome.error.contains(mark); };
   return {.code = outcome.exit_code.value_or(code),
           .status = is_starting ? "" : outcome.status,
           .failed_host = outcome.failed_host,

@@ -50,7 +50,7 @@ std::string RestartAdvice::parser_option() const {
     if (position == std::string::npos) continue;
     const std::string_view call = rest_of_call(source_, position);
     for (const char* flag : {"store_true", "is_flag", "BooleanOptionalAction"})
-      if (call.find(flag) != std::string_view::npos) return option;
+      if (call.contains(flag)) return option;
     return option + " {checkpoint}";
   }
   return "";

@@ -35,7 +35,7 @@ add_debian_package() {
 # install_aarch64 TOOLS LIBRARIES: creates a prefix with the programs for this machine, and one with the libraries for aarch64.
 install_aarch64() {
   local create=(micromamba create -q -y --no-pyc --override-channels -c conda-forge) tool
-  "${create[@]}" -p "$1" gxx_impl_linux-aarch64=14 sysroot_linux-aarch64=2.34 'cmake>=3.25' ninja pkg-config 'patchelf>=0.19' \
+  "${create[@]}" -p "$1" gxx_impl_linux-aarch64=15 sysroot_linux-aarch64=2.34 'cmake>=4.4' ninja pkg-config 'patchelf>=0.19' \
     python=3.12 pip
   for tool in ar g++ gcc nm ranlib strip; do ln -sf "aarch64-conda-linux-gnu-$tool" "$1/bin/$tool"; done
   # The linker's package has the text of the GPL.

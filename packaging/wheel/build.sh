@@ -65,11 +65,12 @@ if [ "$*" = --cuda ]; then
   if ! cmp -s cmake/cuda.sh "$cuda/recipe"; then
     rm -rf "$cuda"
     LOCKSTEP_PYTHON=python cmake/cuda.sh install-in "$cuda"
+    micromamba create -q -y -p "$cuda/host" --override-channels -c conda-forge gxx=15 sysroot_linux-64=2.28 # the newest for CUDA 13.0
     cp cmake/cuda.sh "$cuda/recipe"
   fi
   # A cubin also runs on the later minor versions of its compute capability. Newer GPUs compile the PTX of the last entry.
   architectures=${CUDAARCHS:-75-real;80-real;90-real;100-real;120}
-  export CUDACXX=$cuda/bin/nvcc CUDAHOSTCXX=$CXX CUDAToolkit_ROOT=$cuda CUDNN_FRONTEND_ROOT=$cuda
+  export CUDACXX=$cuda/bin/nvcc CUDAHOSTCXX=$cuda/host/bin/g++ CUDAToolkit_ROOT=$cuda CUDNN_FRONTEND_ROOT=$cuda
   output=build/dist/cuda options=(-Cbuild-dir="$work/cmake-cuda" -Ccmake.define.LOCKSTEP_CUDA=ON
     -Ccmake.define.CMAKE_CUDA_ARCHITECTURES="$architectures" -Ccmake.define.NCCL_ROOT="$cuda" -Ccmake.define.cuDNN_ROOT="$cuda")
 fi

@@ -5,16 +5,16 @@ channels:
   - nodefaults
 dependencies:
   - sysroot_linux-64=2.28 # the glibc of manylinux_2_28
-  - gxx=12 # as in Debian 12, on which the speed is tuned
+  - gxx=16
   - binutils
-  - cmake>=3.25
+  - cmake>=4.4
   - ninja
   - pkg-config
   - patchelf>=0.19
   - python=3.12
   - pip
   - hdf5=2.2=nompi*
-  - onednn=3.12=*omp*
+  - onednn=3.13=*omp*
   - cxxopts
   - spdlog
   - yaml-cpp

@@ -27,7 +27,7 @@ grep -rl --include='*.cpp' LOCKSTEP_HOT_LOOP core comm data models trainer | whi
   [ -z "$names" ] || fail "$file: call through vectorised<>: $names"
 done
 
-build() { "$@" -std=c++20 -O3 -ffp-contract=off -fno-math-errno -fno-trapping-math -I. tests/project/compilers.cpp -o "$work/kernels"; }
+build() { "$@" -std=c++23 -O3 -ffp-contract=off -fno-math-errno -fno-trapping-math -I. tests/project/compilers.cpp -o "$work/kernels"; }
 # expect KERNELS [EMULATOR...]
 expect() {
   local found
@@ -41,12 +41,8 @@ native="SSE2 oneDNN"
 if grep -qw avx2 /proc/cpuinfo; then native="AVX2 Winograd"; fi
 if grep -qw avx512bw /proc/cpuinfo; then native="AVX-512 Winograd"; fi
 
-for compiler in g++ g++-11 clang++; do
+for compiler in g++ clang++-22; do
   have "$compiler" || continue
-  if ! echo 'auto bits = std::bit_cast<int>(1.0F);' | "$compiler" -std=c++20 -include bit -fsyntax-only -xc++ - 2>/dev/null; then
-    echo "skipped: $compiler lacks C++20"
-    continue
-  fi
   build "$compiler" -DLOCKSTEP_TARGET_CLONES=1
   expect "$native"
   if have qemu-x86_64; then expect "SSE2 oneDNN" qemu-x86_64 -cpu max,-avx2; fi

@@ -12,7 +12,7 @@ printf '#!/bin/sh\necho installing\n' >install-dependencies.sh
 printf '#!/bin/sh\necho "$GPUS"\n' >bin/nvidia-smi
 printf '#!/bin/sh\nprintf "$OUTPUT\\n"; exit $CODE\n' >bin/gpu_test
 chmod +x install-dependencies.sh bin/*
-echo 'cmake_minimum_required(VERSION 3.25)
+echo 'cmake_minimum_required(VERSION 4.4)
 project(tiny LANGUAGES NONE)
 add_custom_target(lockstep)
 add_custom_target(gpu_tests)

@@ -8,7 +8,7 @@ trap 'rm -rf "$work"' EXIT
 mkdir -p "$work"/{bin,tree/cmake}
 cp "$1"/{install-dependencies.sh,environment.yml} "$work/tree"
 cp "$1"/cmake/{toolchain,configure,cuda}.sh "$work/tree/cmake"
-sed -i "s|/usr/local/cuda|$work/cuda|" "$work/tree/cmake/cuda.sh" # not this machine's toolkit
+sed -i "s|/usr/local/cuda|$work/cuda|; s|/usr/bin/g++||" "$work/tree/cmake/cuda.sh" # not this machine's toolkit and compiler
 for tool in awk bash cat cp dirname env find grep ln mkdir mktemp mv paste realpath rm sed sort tail touch tr; do ln -s "$(command -v $tool)" "$work/bin"; done
 cd "$work/tree"
 
@@ -28,28 +28,36 @@ has() { grep -qE -- "$1" "$work/log" || fail "expected '$1'"; }
 lacks() { ! grep -qE -- "$1" "$work/log" || fail "unexpected '$1'"; }
 
 mock id 'echo 1000'
+mock c++ 'echo 16'
+mock g++ 'echo 16'
 mock_cmake 3.9.6 true
 run 1
-has 'CMake 3.25 or newer is required \(found: 3.9.6\)' && has 'put micromamba, mamba or conda on PATH'
+has 'CMake 4.4 or newer is required \(found: 3.9.6\)' && has 'put micromamba, mamba or conda on PATH'
 for invalid in --mpi --cuda --other; do run 2 $invalid; done
 
 mock apt-get true
 mock sudo 'shift; exec env "$@"'
 mock true :
 mock conda 'mkdir "$4"; case "$*" in *=99*) exit 1 ;; esac'
-mock_cmake 4.0.1 true
+mock_cmake 4.4.4 true
 run 0
 lacks '^(apt-get|sudo|conda)'
 run 0 --apt
 has '^apt-get .*install .*libstb-dev'
 
-mock_cmake 3.25.0 'echo " Missing dependencies: HDF5."; exit 1'
+# apt has the libraries, but its compiler is too old.
+mock c++ 'echo 12'
+run 0
+has 'GCC 16 or newer is required \(found: 12\)' && has '^conda create'
+rm -r build && mock c++ 'echo 16'
+
+mock_cmake 4.4.0 'echo " Missing dependencies: HDF5."; exit 1'
 run 0
 has 'Missing dependencies: HDF5' && has '^apt-get .*install' && lacks '^conda'
 
 mock sudo 'exit 1' # needs a password
 run 0
-has '^conda create .*--override-channels --channel conda-forge gxx .* mpich$' && lacks '^apt-get|^sudo ([^-]|-[^n])'
+has '^conda create .*--override-channels --channel conda-forge gxx>=16 .* mpich$' && lacks '^apt-get|^sudo ([^-]|-[^n])'
 mkdir -p build/release/comm/CMakeFiles && touch build/release/{CMakeCache.txt,notes}
 run 0
 lacks .
@@ -62,9 +70,9 @@ lacks . # the previous environment is back
 mock_nvcc() { printf '#!/bin/sh\necho "release %s, V"\n' "$1"; }
 mock_nvcc 12.9 >"$work/nvcc12" && mock_nvcc 13.0 >"$work/nvcc13" && chmod +x "$work"/nvcc1?
 mock conda 'mkdir -p "$4/bin"; case "$*" in *cuda-nvcc*) cp '"$work"'/nvcc12 "$4/bin/nvcc" ;; esac'
-mock_cmake 4.0.1 true
+mock_cmake 4.4.4 true
 run 0 --mpi openmpi --cuda 12.9
-has ' openmpi cuda-version=12.9 .*nccl' && lacks mpich
+has ' gxx>=14 .* openmpi cuda-version=12.9 .*nccl' && lacks mpich
 [ "$(find build/release -type f -o -name CMakeFiles)" = build/release/notes ]
 mv "$work/tree" "$work/moved" && cd "$work/moved"
 run 0
@@ -82,7 +90,7 @@ configures -DLOCKSTEP_CUDA=OFF
 
 # start VARIABLE=VALUE...: a new checkout.
 start() { rm -rf build && variables=("$@"); }
-mock_cmake 4.0.1 'echo "-- missing: $MISSING"'
+mock_cmake 4.4.4 'echo "-- missing: $MISSING"'
 mock python3 'case "$*" in *"${REFUSED:-nothing}"*) exit 1 ;; esac
 while [ "$1" != --target ]; do shift; done; mkdir -p "$2/nvidia/cu13/bin" "$2/nvidia/cu13/lib"
 case $3 in cuda-toolkit*) cp '"$work"'/nvcc13 "$2/nvidia/cu13/bin/nvcc" ;; *nccl*) touch "$2/nvidia/cu13/lib/libnccl.so.2" ;; esac'
@@ -120,3 +128,13 @@ start && run 0
 has 'cuda-toolkit\[nvcc.*==13.0' && has nvidia-cudnn-cu13 && lacks '^conda' && configures -DLOCKSTEP_CUDA=ON
 start MOCK_DRIVER=550.54 && run 0 --conda
 has '^conda create .*build/conda .* mpich cuda-version=12.9 ' && configures -DLOCKSTEP_CUDA=ON
+
+# nvcc gets the newest compiler that it supports.
+mock nvcc 'echo "release 13.0, V"; [ "$1" != -ccbin ] || [ "$("$2")" -le 15 ]'
+start LOCKSTEP_CUDA=on REFUSED=cuda-toolkit && mock conda 'exit 1' && run 1
+has 'set CUDAHOSTCXX'
+mock g++-12 'echo 12' && mock g++-14 'echo 14'
+start LOCKSTEP_CUDA=on && run 0
+lacks '^(python3|conda)'
+[ "$(env -i PATH="$work/bin" cmake/cuda.sh host nvcc)" = "$work/bin/g++-14" ]
+[ "$(env -i PATH="$work/bin" CUDAHOSTCXX=g++-12 cmake/cuda.sh host nvcc)" = "$work/bin/g++-12" ]

@@ -6,7 +6,7 @@ trap 'rm -rf "$folder"' EXIT
 
 mkdir -p "$folder/here/cmake"
 cp "$1" "$(dirname "$1")/toolchain.sh" "$folder/here/cmake"
-echo 'cmake_minimum_required(VERSION 3.25)
+echo 'cmake_minimum_required(VERSION 4.4)
 project(tiny LANGUAGES NONE)' >"$folder/here/CMakeLists.txt"
 # shellcheck disable=SC2016  # cmake expands it
 echo '{"version": 6, "configurePresets": [{"name": "release", "binaryDir": "${sourceDir}/build/release"}]}' >"$folder/here/CMakePresets.json"

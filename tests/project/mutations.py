@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 CONTROLLER = Path("comm/compress/auto_choice.cpp")
-COMPILE = ["g++", "-std=c++20", "-I.", "-O1", "-D_GLIBCXX_ASSERTIONS", "-DSPDLOG_FMT_EXTERNAL"]
+COMPILE = ["g++", "-std=c++23", "-I.", "-O1", "-D_GLIBCXX_ASSERTIONS", "-DSPDLOG_FMT_EXTERNAL"]
 COMPILE += ["-DFMT_SHARED"]
 AUDIT = "audit", "limits", "levels"  # each imports the earlier ones
 BOUNDARY = re.compile(r"&&|\|\||[;?,{}]|\s(:|\+?=)\s|\breturn\b")

@@ -1,5 +1,5 @@
 # A project of its own, because it is built for one installation of PyTorch. `run` configures it.
-cmake_minimum_required(VERSION 3.25)
+cmake_minimum_required(VERSION 4.4)
 project(SimulatedGpu CXX)
 
 set(PACKAGES "" CACHE PATH "The site-packages directory that has torch and nvidia")

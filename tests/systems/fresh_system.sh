@@ -5,7 +5,7 @@
 #   FOLDER   an empty or new folder for the system, left there for a look; without it a temporary one is removed
 #
 # debootstrap makes the system from the mirror that apt uses here, or from $MIRROR. It gets a clone of HEAD: commit first. Needs root,
-# 6 GB of disk and, without a compiler cache, the time of a full build. $CCACHE_DIR, when set, is lent to the system. Every mount and
+# micromamba, 6 GB of disk and, without a compiler cache, the time of a full build. $CCACHE_DIR, when set, is lent to the system. Every mount and
 # process lives in namespaces of its own: nothing is left when this script ends or is stopped.
 set -euo pipefail
 
@@ -90,6 +90,9 @@ unchanged() {
 }
 
 step "make the system" make_system
+install -m 755 "$(command -v micromamba)" "$root/usr/local/bin"
+install -D -m 644 {,"$root"}/etc/ssl/certs/ca-certificates.crt
+step "GCC and CMake" inside .ci/install-toolchain
 step "./quickstart.sh" inside ./quickstart.sh
 step "./test.sh" inside ./test.sh
 step "git status" unchanged

@@ -191,7 +191,7 @@ TEST_F(StageInTest, bad_copy_can_be_reported_without_ending_the_broadcast) {
     const ScratchFiles copies(scratch(), {{"a.h5", sources[0].bytes}}, ScratchFiles::Names::tree);
     const std::string failure =
         broadcast_files(sources, &copies, world.rank() == 1 ? faulty : world, 60, OnBadCopy::report).failure;
-    EXPECT_EQ(failure.find("differs") != std::string::npos, world.rank() == 1) << failure;
+    EXPECT_EQ(failure.contains("differs"), world.rank() == 1) << failure;
   });
 }
 

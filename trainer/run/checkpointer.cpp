@@ -373,7 +373,7 @@ std::string Checkpointer::text_after(const Error& error) const {
   if (fault != Fault::config && fault != Fault::data && fault != Fault::diverged) return newest_text();
   std::string how = fault == Fault::data ? ": once the data is correct, continue from it with --resume"
                                          : ": correct the error before you resume";
-  if (error.hint().find("new run") != std::string::npos) how.clear();
+  if (error.hint().contains("new run")) how.clear();
   return newest_text(run_.progress, how) + lost_;
 }
 

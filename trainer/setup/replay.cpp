@@ -45,7 +45,7 @@ std::string original_choices(const std::string& replay, std::int64_t step) {
   if (log == replay || std::filesystem::exists(log, unknown))
     if (std::string logged = ArrivalReader(log.string()).choices_after(step); !logged.empty()) return logged;
   try {
-    const auto top_level = [](const std::string& key, Dtype) { return key.find('/') == std::string::npos; };
+    const auto top_level = [](const std::string& key, Dtype) { return !key.contains('/'); };
     const std::string file = shared_state_file(std::filesystem::absolute(log).parent_path().string());
     return saved_choices(read_state_file(file, top_level)).dump();
   } catch (const Error&) {

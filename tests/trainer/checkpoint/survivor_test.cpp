@@ -41,8 +41,7 @@ struct Case {
   int failures = 3;
 
   [[nodiscard]] bool has(const std::string& text) const {
-    return std::ranges::any_of(settings,
-                               [&](const auto& each) { return each.find(text) != std::string::npos; });
+    return std::ranges::any_of(settings, [&](const auto& each) { return each.contains(text); });
   }
 };
 
@@ -101,7 +100,7 @@ void expect_no_garbage(const StateMap& state) {
 }
 
 /// Whether the note is that of a checkpoint from the last exchange.
-bool has_returned(const std::string& lost) { return lost.find("last exchange") != std::string::npos; }
+bool has_returned(const std::string& lost) { return lost.contains("last exchange"); }
 
 class Survivor : public testing::TestWithParam<Case> {
  protected:
@@ -173,7 +172,7 @@ class Survivor : public testing::TestWithParam<Case> {
     std::ifstream arrivals(run + "/arrivals.jsonl");
     for (std::string line; std::getline(arrivals, line);) {
       std::smatch found;
-      if (line.find("barrier") != std::string::npos) {
+      if (line.contains("barrier")) {
         ends.clear();
         received = -1;
       }

@@ -220,7 +220,7 @@ TEST(RunLog, terminal_omits_the_wait_of_one_rank_and_an_empty_state_hash) {
       log.finish(end);
     });
     for (const char* part : {"communication wait", ", buffers "})
-      EXPECT_EQ(text.find(part) == std::string::npos, plain) << text;
+      EXPECT_EQ(!text.contains(part), plain) << text;
   }
 }
 

@@ -156,8 +156,8 @@ TEST(Sinks, mlperf_calls_a_run_without_its_target_aborted) {
     log->finish({.status = "done", .target = TargetEnd{.text = "accuracy 0.9", .reached = reached}});
     std::ifstream file(scratch.path() + "/mlperf.log");
     const std::string text{std::istreambuf_iterator<char>(file), {}};
-    EXPECT_EQ(text.find("success") != std::string::npos, reached);
-    EXPECT_EQ(text.find("aborted") != std::string::npos, !reached);
+    EXPECT_EQ(text.contains("success"), reached);
+    EXPECT_EQ(text.contains("aborted"), !reached);
   }
 }
 

@@ -15,10 +15,6 @@
 #include "trainer/device/cpu/kernels.h"
 #include "trainer/device/cpu/orthogonal.h"
 
-#if __GNUC__ >= 13  // g++ 16 reports lambdas that call vectorised<>, although they need not be constexpr
-#pragma GCC diagnostic ignored "-Winvalid-constexpr"
-#endif
-
 namespace lockstep::trainer {
 
 namespace {

@@ -65,7 +65,7 @@ ArrivalWriter::ArrivalWriter(const std::string& path, std::int64_t step) {
   file_.open(path);
   std::size_t kept = 0;
   const auto find_last_barrier = [&](const TextLine& stored, std::size_t offset) {
-    if (!stored.complete || stored.text.find("barrier") == std::string::npos) return;
+    if (!stored.complete || !stored.text.contains("barrier")) return;
     const auto line = parse_json<ArrivalLine>(stored.text);
     if (line.contains("barrier") && line["barrier"] <= step) kept = offset;
   };

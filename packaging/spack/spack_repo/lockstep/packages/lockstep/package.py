@@ -3,7 +3,7 @@ contains this file."""
 
 from pathlib import Path
 
-from spack.package import depends_on, license, variant, version
+from spack.package import conflicts, depends_on, license, variant, version
 from spack_repo.builtin.build_systems.cmake import CMakePackage
 
 
@@ -19,8 +19,9 @@ class Lockstep(CMakePackage):  # type: ignore[misc]
 
     depends_on("c", type="build")
     depends_on("cxx", type="build")
-    depends_on("cmake@3.25:", type="build")
+    depends_on("cmake@4.4:", type="build")
     depends_on("pkgconfig", type="build")
+    conflicts("%gcc@:15")
 
     depends_on("mpi@3.1:", type=("build", "link", "run"))
     depends_on("cxxopts@3:")
