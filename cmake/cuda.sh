@@ -13,7 +13,8 @@ cd "$(dirname "$0")/.."
 top=$(pwd -P)
 toolkit=$top/build/cuda-toolkit libraries=$top/build/cuda-libraries log=$top/build/cuda.log
 toolkit_wheels='cuda-toolkit[nvcc,cccl,cudart,cublas,nvrtc]'
-nccl_version='2.28.*' cudnn_version='9.19.*' frontend_version='1.35.*' # those that the GPU tests have run with
+# The build must also load beside the NCCL and cuDNN of PyTorch 2.11, with which the GPU tests have run. The frontend has only headers.
+nccl_version='2.28.*' cudnn_version='9.19.*' frontend_version='1.36.*'
 
 request=${LOCKSTEP_CUDA:-auto}
 case ${request,,} in

@@ -181,7 +181,8 @@ class _Renewed:
     def __iter__(self) -> Iterator[Any]:
         sampler = self.create(self.dataset, self.epoch)
         _set_epoch(sampler, self.epoch)
-        return iter(sampler)
+        indices: Iterator[Any] = iter(sampler)
+        return indices
 
 
 class Evaluation(Split):

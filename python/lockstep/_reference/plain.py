@@ -263,7 +263,8 @@ class Run:
         it has one."""
         if not (function := self.file.function("metrics")):
             return {}
-        for each in (*model.modules(), *vars(self.file.module).values()):
+        candidates: list[Any] = [*model.modules(), *vars(self.file.module).values()]
+        for each in candidates:
             if loop.is_metric(each):
                 each.reset()
         return _with_autograd_if_needed(functools.partial(self.task.call, function, model), batch)

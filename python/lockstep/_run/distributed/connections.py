@@ -72,8 +72,8 @@ class Connections:
             is_early = len(nodes) > 1 and self.settings.get("allreduce.name") != "library"
             connection = Connection(group, Worker(self.groups), is_early)
             alike.append(connection)
-        elif self.groups.served.get(connection.name, (None, None))[1] is connection:
-            del self.groups.served[connection.name]
+        elif self.groups.served.get(former := connection.name, (None, None))[1] is connection:
+            del self.groups.served[former]
         connection.name = name
         connection.collectives = 0
         connection.is_idle = False

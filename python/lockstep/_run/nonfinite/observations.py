@@ -180,7 +180,7 @@ class Observations(Isolated):
             self.last_check.detach()
         # The optimizer may be a local variable of the script, and so be gone before the end.
         self.last_check = weakref.finalize(optimizer, self._check_released, optimizer.param_groups)
-        self.last_check.atexit = False  # type: ignore[misc]
+        self.last_check.atexit = False
 
     @isolated
     def _check_released(self, groups: list[dict[str, Any]]) -> None:

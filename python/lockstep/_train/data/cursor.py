@@ -127,7 +127,8 @@ class Cursor:
         self.iterator = self._iterate()
 
     def _iterate(self) -> Iterator[Any]:
-        return iter(self.iterable)
+        samples: Iterator[Any] = iter(self.iterable)
+        return samples
 
     def _pull(self, count: int) -> Iterator[Any]:
         """Yields up to `count` new items. It drops an ended iterator, because some would start

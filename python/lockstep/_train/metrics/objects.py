@@ -86,7 +86,8 @@ def fold_for(leaf: Any, name: str) -> Callable[[Any, Any, Any], Any] | None:
     """Returns the function that combines two values of this state variable, or None if none is
     exact."""
     if isinstance(leaf._defaults[name], list):
-        return lambda first, second, _: operator.iadd(first, second)
+        extend: Callable[[Any, Any], Any] = operator.iadd
+        return lambda first, second, _: extend(first, second)
     return FOLDS.get(getattr(leaf._reductions[name], "__name__", ""))
 
 
