@@ -90,6 +90,30 @@ def test_drift_check_compares_the_same_model_at_the_same_step(scripts):
     assert "at step 142: 'weight' differ between ranks 0 and 1" in warning
 
 
+SAMPLE_DURING_POLL = """
+from unittest import mock
+from lockstep._run.supervision import drift
+
+groups = mock.Mock(everyone=[0, 1])
+groups.world.place.rank = 1
+with mock.patch.object(drift, "Averaging"):
+    check = drift.Drift(groups, mock.Mock())
+check._compare = mock.Mock(return_value="")
+first, second = (drift.Sample(0, step, str(step), True, [], {}, 0.0, False) for step in (1, 2))
+check.samples.append(first)
+for peek in lambda *_: check.samples.append(second), lambda *_: [[], []]:
+    with mock.patch.object(drift, "peek", peek):
+        check.poll(mock.Mock())
+steps = [call.args[0].step for call in check._compare.call_args_list]
+assert steps == [1, 2], steps
+"""
+
+
+def test_drift_check_keeps_the_order_of_a_sample_that_is_taken_during_a_poll(scripts):
+    scripts.write(SAMPLE_DURING_POLL)
+    scripts.run(ranks=1)
+
+
 def test_ranks_that_never_average_get_a_note_at_once_and_a_warning_later(scripts):
     scripts.write(
         PLAIN,

@@ -182,6 +182,7 @@ class Drift(Observer):
         """Publishes the samples of a first rank, and compares those of the other ranks with
         them."""
         samples = [self.samples.popleft() for _ in range(len(self.samples))]
+        samples.sort(key=lambda each: each.step)  # one that was put back may follow newer ones
         keys = [f"weights/{each.first_rank}/{each.key}" for each in samples]
         others = [key for key, sample in zip(keys, samples) if sample.first_rank != self.rank]
         # The newest key is read first, so that no earlier step is missed if a later one is found.
