@@ -81,7 +81,7 @@ TEST_F(Relaunch, a_rank_reports_its_exit_code_past_the_launcher) {
 TEST_F(Relaunch, doctor_replaces_unfit_nodes_and_ends_the_job_for_other_problems) {
   const Job job{.name = "q", .nodes = 2, .spare_nodes = 1, .doctor = true};
   const std::string doctor = R"(case $* in
-    *n2*doctor*) printf 'fit=false\n%s\n' "$BAD" >runs/q-7/.doctor;;
+    *--nodelist=n1,n2*doctor*) printf 'fit=false\n%s\n' "$BAD" >runs/q-7/.doctor;;
     *doctor*) echo fit=true >runs/q-7/.doctor;;
     *) record done 0;; esac)";
   EXPECT_EQ(run(job, "CODE=0 BAD=exclude=n2", doctor), 0);
