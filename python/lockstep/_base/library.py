@@ -56,18 +56,18 @@ def find_library() -> Path | None:
 
 
 def preload_runtime() -> None:
-    """Loads the libstdc++ and OpenSSL of a conda build, before other modules load the system's
-    older ones."""
+    """Loads the build's own libstdc++ and OpenSSL, before other modules load the system's older
+    ones."""
     path = find_library()
     if path is None:
         return
-    # Only a conda build has this list. If a dependency is missing, library() reports it.
+    # Other builds have no list. If a dependency is missing, library() reports it.
     with contextlib.suppress(OSError):
         for dependency in path.with_name("lockstep-preload.txt").read_text().splitlines():
             try:
                 ctypes.CDLL(os.path.basename(dependency), os.RTLD_NOLOAD)  # never a second copy
             except OSError:
-                ctypes.CDLL(dependency)
+                ctypes.CDLL(str(path.parent / dependency))
 
 
 preload_runtime()
