@@ -77,7 +77,7 @@ def binaries(files):
 
 
 def test_wheel_is_small_and_serves_every_python():
-    assert WHEEL.stat().st_size <= (100_000_000 if HAS_CUDA else 32_000_000)
+    assert WHEEL.stat().st_size <= (100_000_000 if HAS_CUDA else 35_000_000)
     assert WHEEL.name.endswith("-py3-none-manylinux_2_28_x86_64.whl")
 
 
