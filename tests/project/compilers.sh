@@ -16,7 +16,7 @@ have() { command -v "$1" >/dev/null || { echo "skipped: $1" && false; }; }
 # A direct call of a hot loop compiles, but runs without wide vectors.
 direct_calls() {
   local name
-  grep -zoP 'LOCKSTEP_HOT_LOOP\s+\S+ \K\w+' "$1" | while read -rd '' name; do
+  grep -zoP 'LOCKSTEP_HOT_LOOP\s[^(]*\s\K\w+(?=\()' "$1" | while read -rd '' name; do
     [ "$(sed 's,//.*,,' "$1" | grep -cP "(?<!vectorised<|\.)\b$name\b")" = 1 ] || echo "$name"
   done
 }
