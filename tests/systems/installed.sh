@@ -33,7 +33,9 @@ logged() { "$@" >"$work/log" 2>&1 || { tail -60 "$work/log"; return 1; }; }
 # import_with PREFIX PYTHON...: the package and the library that it loads both come from PREFIX.
 import_with() {
   (cd "$work" && "${@:2}" -B -c '
-import sys, lockstep, lockstep._base.library
+import glob, sys, lockstep, lockstep._base.library
+for runtime in glob.glob(sys.argv[1] + "/**/lib/lockstep/libstdc++.so.6", recursive=True):
+    assert runtime in open("/proc/self/maps").read(), f"{runtime} was not preloaded"
 for path in lockstep.__file__, lockstep._base.library.library()._name:
     assert path.startswith(sys.argv[1]), path' "$1")
 }
