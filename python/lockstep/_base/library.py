@@ -110,8 +110,8 @@ def library() -> ctypes.CDLL:
         loaded = ctypes.CDLL(load_mpi(path) if path.match(LOADER) else str(path))
     except OSError as error:
         hint = (
-            "with a conda build, import lockstep before other packages; otherwise build Lockstep "
-            "in this Python environment, with no newer libstdc++, CUDA or cuDNN than PyTorch loads"
+            "import lockstep before other packages, or build Lockstep in this Python environment, "
+            "with no newer libstdc++, CUDA or cuDNN than PyTorch loads"
         )
         raise LockstepError(f"cannot load '{path}': {error}", hint) from None
     for function in (
