@@ -74,11 +74,12 @@ set(hosts ${slow_link} --ranks-per-host 2 --mbit 0 -- python3 -B ${CMAKE_CURRENT
 add_test(NAME cluster.hosts COMMAND ${hosts})
 add_test(NAME cluster.hosts_faults COMMAND ${CMAKE_COMMAND} -E env LOCKSTEP_DRAWS=3 ${hosts} faults)
 set_tests_properties(cluster.hosts cluster.hosts_faults PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 1800 RUN_SERIAL TRUE)
-# Drawn histories of hosts with separate disks. ./test.sh runs the first test, because its name does not begin with "cluster".
+# Drawn histories of hosts with separate disks. ./test.sh runs the tests whose names do not begin with "cluster".
 set(histories ${slow_link} --hosts 3 --mbit 0 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/histories.py $<TARGET_FILE:lockstep>)
 add_test(NAME hosts.histories COMMAND ${histories} 1-3)
 add_test(NAME cluster.histories COMMAND ${histories} 0-59)
-set_tests_properties(hosts.histories cluster.histories PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 3600 PROCESSORS 2)
+add_test(NAME hosts.lost_shards COMMAND ${slow_link} --mbit 0 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/lost_shards.py $<TARGET_FILE:lockstep>)
+set_tests_properties(hosts.histories hosts.lost_shards cluster.histories PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 3600 PROCESSORS 2)
 # A slow link that `lockstep scale` names as the cause.
 add_test(NAME cluster.scale COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/scale_test.sh ${slow_link} $<TARGET_FILE:lockstep>)
 set_tests_properties(cluster.scale PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 240 PROCESSORS 2)

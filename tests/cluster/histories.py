@@ -90,13 +90,14 @@ def torchrun_weights(host, form, ranks):
     return re.search(rf"ends at step {STEPS} with (\w{{64}})", output)[1]
 
 
-def launch(program, hosts, options, form, fault):
-    """Returns the exit codes and the output of the hosts."""
+def launch(program, hosts, options, *script):
+    """Returns the exit codes and the output of the hosts. The script's last argument is a fault."""
+    fault = script[-1]
     meeting = f"WORLD_SIZE={len(hosts)} MASTER_ADDR={hosts[0].name} MASTER_PORT={next(ports)}"
     environment = {k: v for k, v in os.environ.items() if not k.startswith("OMPI_")}
     processes, logs = [], [Path(f"{host.work}-{host.name}.log") for host in hosts]
     for rank, (host, log) in enumerate(zip(hosts, logs)):
-        words = [program, "run", "--python", host.python, *options, SCRIPT, form, STEPS, fault]
+        words = [program, "run", "--python", host.python, *options, *script]
         command = f"cd {host.work} && RANK={rank} {meeting} exec {shlex.join(map(str, words))}"
         with log.open("w") as output:
             processes.append(on(host.name, command, stdout=output, stderr=output, env=environment))
@@ -165,7 +166,7 @@ def history(seed, program, everyone):
         fault = f"{kind}:{start + draw.randint(6, 12)}:{draw.randrange(len(hosts))}"
         for host in hosts:
             host.launched_at = time.time()
-        codes, logs = launch(program, hosts, options, form, fault)
+        codes, logs = launch(program, hosts, options, SCRIPT, form, STEPS, fault)
         events.append(
             f"{event} {'+'.join(each.name for each in hosts)} from {start} {fault} {codes}"
         )
@@ -176,7 +177,7 @@ def history(seed, program, everyone):
             raise AssertionError(f"a file is wrong: {error}\n{context}") from None
         begun = [re.findall(r"begins at step (\d+)\.", each) for each in logs]
         if form in ("shards", "dcp") and start == 0 and event != "full" and not all(begun):
-            assert set(codes) in ({6}, {2}) and "wrote" not in "".join(logs), context
+            assert set(codes) == {6} and "wrote" not in "".join(logs), context
             return form, len(hosts), events, None
         assert all(each in ([], [str(start)]) for each in begun), context
         if set(codes) == {0}:

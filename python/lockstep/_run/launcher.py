@@ -273,10 +273,13 @@ class Launcher:
         """Collective. Exchanges stop requests and statistics until the script has ended
         everywhere."""
         while True:
-            flags = self.hangs.is_blocked, self.nonfinite.is_bad, *self.usage.flags()
-            ended, bad_ranks, *saving = self.stop.exchange(self.ended.is_set(), *flags)
+            flags = self.hangs.is_blocked, self.nonfinite.is_bad, self.restart.is_census_due()
+            counts = self.stop.exchange(self.ended.is_set(), *flags, *self.usage.flags())
+            ended, bad_ranks, is_census_due, *saving = counts
             if ended == self.ranks:
                 break
+            if is_census_due:
+                self.restart.take_census()
             self.hangs.some_ended = ended > 0
             self.log.exchange(self.groups.control)
             self.monitor.exchange()

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from ..._base.group import Group
 from ..._base.library import CHECKPOINT, LockstepError
 from ..._base.run_files import COPIES_DIRECTORY, LEDGER_FILE
 from ..disks import Disks
@@ -22,14 +23,17 @@ from ..options import Options
 from ..run_directory import RunDirectory
 from .arrivals import Arrivals
 from .comparison import Order, order_of
+from .contents import STATE_SUFFIX
 from .finder import Choice, Finder
 from .layout import Candidate, Place, candidate_at, shown
 from .ledger import Launch, Ledger
+from .listing import Listing
 from .origin import origin_warnings
 from .record import Record, records_beside
 from .resumption import SCRATCH, apply_start_from, resume_path
 from .saves import now
-from .survey import Store, missing_file, sharded_kinds, whole
+from .shards import Shards, count_writers
+from .survey import Listed, Store, whole
 
 GIVEN = "<start-from>"  # begins the names of the files at the path of --start-from
 DIGESTED_BYTES = 64 << 20  # the weights of two runs differ long before that
@@ -95,7 +99,8 @@ class Offers:
         self.applies_start_from = bool(options.start_from) and not any(applied)
         self.set_aside_before = float("inf") if self.applies_start_from else max(set_aside)
         self.last_run = "" if self.applies_start_from else max(runs)
-        self.sharded = sharded_kinds(self.stores)
+        self.shards = Shards(self.stores)
+        self.broken: dict[Path, Listed] = {}  # the saves that have lost a shard with its disk
 
     def _report(self) -> Any:
         """Reads this disk's records. Returns what the other ranks need of it, or the error."""
@@ -121,7 +126,7 @@ class Offers:
     def _list(self, root: str) -> Store:
         """Returns the listing of a store. A run that has never left its disk needs none."""
         launches = [Launch(*each) for _, each in self.ledger.launches] or [Launch()]
-        store, keeper = Store(launches[-1].number), self.disks.rank
+        store, keeper = Store(launches[-1].number, self.ledger.writers), self.disks.rank
         has_left_disk = self.disks.are_separate or any(each.disks > 1 for each in launches)
         if self.resumes and has_left_disk:
             for candidate in self._finder(root).candidates():
@@ -160,13 +165,18 @@ class Offers:
         listed = self.stores[store].saves.get(name)
         if listed and listed.launch.number < self.set_aside_before:
             return None
-        if listed is None or not candidate.is_directory:
+        if listed is None or not (candidate.is_directory or listed.matters):
             return candidate
-        files = whole(name, listed, self.stores)
-        others = [os.path.relpath(k, name) for k, v in files.items() if listed.files.get(k) != v]
-        return replace(
-            candidate, elsewhere=tuple(others), missing=missing_file(files, self.sharded)
-        )
+        if candidate.is_directory:
+            files = whole(name, listed, self.stores)
+            others = (os.path.relpath(k, name) for k, v in files.items() if listed.files.get(k) != v)
+            candidate = replace(candidate, elsewhere=tuple(others))
+            missing = self.shards.missing_in_directory(files)
+        else:
+            missing = self.shards.missing_next_to(listed.files)
+        if missing and self.shards.has_lost_disk(listed.launch):
+            self.broken[candidate.path] = listed
+        return replace(candidate, missing=missing)
 
     def _offer(self, store: int, root: str) -> Offer:
         """Runs the finder on one of this disk's stores."""
@@ -200,10 +210,22 @@ class Offers:
                 offer.lines += lines
         except LockstepError as error:
             offer.error, offer.doubts = error, [each.counters for each in choice.examples]
+        if broken := [each for each in choice.rejected if each in self.broken]:
+            self._refuse_search(offer, broken)
         if path is not None:
             offer.name = offer.argument = GIVEN
             self._describe(offer, choice, root)
         return offer
+
+    def _refuse_search(self, offer: Offer, broken: list[Path]) -> None:
+        """Gives the offer an error if the script searches for its checkpoint, and would find one of
+        these. Unlike a save that a kill has cut short, they may bear the mark of a finished one."""
+        if self.needs_path:
+            return
+        problem = f"{shown(broken[0])} has lost a shard with the disk of another host"
+        hint = "bring that disk back, or move the save away so that the script does not find it"
+        offer.error = LockstepError(f"the script was not started, because {problem}", hint)
+        offer.doubts += [self.broken[each].counters for each in broken]
 
     def _describe(self, offer: Offer, choice: Choice, root: str) -> None:
         """Fills in the fields of an offer that has a checkpoint."""
@@ -292,3 +314,21 @@ class Offers:
         if self.applies_start_from and (failure := disks.first_failure(failure)):
             hint = "free some space, or choose another directory with --run-dir"
             raise LockstepError(failure, hint, CHECKPOINT)
+
+    def take_census(self, group: Group) -> None:
+        """Collective. Records on each disk which kinds of files this launch has sharded so far. It
+        opens no file, and a supervising thread may call it."""
+        if not (self.resumes and self.disks.are_separate):
+            return
+        ledger, place, names = self.ledger, self.place, None
+        if self.disks.is_keeper:
+            number = Launch(*ledger.launches[-1][1]).number
+            sources = place.candidates() if place.is_pattern else [Listing(place.path)]
+            new = (e for each in sources for e in each.files if ledger.launch_of(e).number == number)
+            names = [self.name_of(each.path) for each in new if STATE_SUFFIX.search(each.path.name)]
+        listings = [each for each in group.allgather_object(names) if each is not None]
+        writers = ledger.writers | count_writers(listings)
+        if self.disks.is_keeper and writers != ledger.writers:
+            ledger.writers = writers
+            with contextlib.suppress(OSError):  # a full disk must not end the training
+                ledger.write(self.file)

@@ -7,8 +7,6 @@ without numbers, which all shards of a save share.
 
 from __future__ import annotations
 
-import collections
-import itertools
 import os
 import re
 from dataclasses import dataclass, field
@@ -18,7 +16,7 @@ from typing import NamedTuple
 from . import contents
 from .assessment import Grade, assess
 from .comparison import Order, order_of
-from .contents import STATE_SUFFIX, File
+from .contents import File
 from .layout import POINTER_NAME, Candidate, without_numbers
 from .ledger import Launch, Ledger
 from .record import Record
@@ -65,6 +63,7 @@ class Store:
     """The listing of one store."""
 
     joined: int  # the number of the last launch in which its disk has taken part
+    writers: dict[str, int]  # those of its ledger
     saves: dict[str, Listed] = field(default_factory=dict)
 
     def add(self, name: str, candidate: Candidate, ledger: Ledger, keeper: int) -> None:
@@ -123,35 +122,3 @@ def whole(name: str, own: Listed, stores: list[Store]) -> Files:
     by_launch = sorted(files.items(), key=lambda item: item[1].launch)
     latest = {without_numbers(path): version.launch.number for path, version in by_launch}
     return {k: v for k, v in files.items() if v.launch.number == latest[without_numbers(k)]}
-
-
-def sharded_kinds(stores: list[Store]) -> set[str]:
-    """Returns the kinds of files of which different writers have put different ones in one save,
-    and those that a disk other than the first has written under the number of a rank."""
-    written: dict[tuple[str, str], dict[Launch, set[str]]] = collections.defaultdict(dict)
-    for name, listed in (each for store in stores for each in store.saves.items()):
-        for path in filter(STATE_SUFFIX.search, listed.files):
-            writers = written[name, without_numbers(path)]
-            writers.setdefault(listed.files[path].launch, set()).add(path)
-    return {
-        kind
-        for (_, kind), writers in written.items()
-        if any(a.isdisjoint(b) for a, b in itertools.combinations(writers.values(), 2))
-        or (re.search("rank|shard", Path(kind).name) and any(each.keeper for each in writers))
-    }
-
-
-def missing_file(files: Files, sharded: set[str]) -> str:
-    """Describes a shard of this save that is whole in no store, or returns "".
-
-    A save without an index needs a shard from each disk of its launch.
-    """
-    needed = [str(Path(path).with_name(e)) for path, each in files.items() for e in each.shards]
-    for path in needed or files:
-        if path not in files or files[path].is_damaged:
-            return Path(path).name
-    for kind in () if needed else sharded:
-        writers = {each.launch for path, each in files.items() if without_numbers(path) == kind}
-        if writers and len(writers) < max(writers).disks:
-            return "the shard of a host"
-    return ""

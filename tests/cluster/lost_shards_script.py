@@ -1,0 +1,49 @@
+"""lost_shards_script.py FILES END FAULT [CHECKPOINT]: a DDP script that makes five steps and saves.
+
+FILES are the paths that rank 0 and rank 1 write, with commas between paths and a colon between the
+ranks. Like many scripts, it starts afresh on a rank that finds none of the files that it wants.
+END is `exit`, or `kill` for a kill once the first disk has a census of the save.
+"""
+
+import json
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+
+import torch
+import torch.distributed as dist
+
+files, end = sys.argv[1:3]
+dist.init_process_group("gloo")
+rank, step = dist.get_rank(), 0
+paths = [[Path("ckpt", e) for e in each.split(",") if e] for each in files.split(":")]
+net = torch.nn.Linear(32, 32)
+optimizer = torch.optim.SGD(net.parameters(), lr=0.1, momentum=0.5)
+for path in filter(Path.exists, [*paths[rank], paths[0][0]]):
+    step = torch.load(path).get("step", step)
+print(f"begins at step {step}.", flush=True)
+model = torch.nn.parallel.DistributedDataParallel(net)
+
+
+def train():
+    optimizer.zero_grad()
+    model(torch.randn(8, 32)).square().mean().backward()
+    optimizer.step()
+
+
+for _ in range(5):
+    train()
+for path in paths[rank]:
+    state = dict(model=net.state_dict(), optimizer=optimizer.state_dict(), step=step + 5)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    torch.save(dict(cpu=torch.get_rng_state()) if "rng" in path.name else state, path)
+    if "rng" in path.name and rank == 0:  # as Trainer does
+        path.with_name("trainer_state.json").write_text(json.dumps(dict(global_step=step + 5)))
+while end == "kill":
+    train()
+    time.sleep(0.02)
+    if rank == 0 and json.loads(Path("run/.copies.json").read_text())["writers"]:
+        os.kill(os.getpid(), signal.SIGKILL)
+dist.destroy_process_group()
