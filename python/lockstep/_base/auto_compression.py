@@ -117,7 +117,7 @@ class Choice:
         least times leave out stragglers."""
         steps, probes = [], []
         for step, times in rows:
-            waits_least = times[times[:, 0].argmin()]
+            waits_least = times[times[:, 0].argmin()]  # column 0 is wait_s
             if step.level == self.name and waits_least[0].isfinite():
                 steps.append(dict(zip(STEP_TIMES, waits_least.tolist())))
             if step.probe:

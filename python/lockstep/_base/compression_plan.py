@@ -110,7 +110,7 @@ class CompressionPlan(NamedTuple):
         )
 
     def not_normalised(self) -> CompressionPlan:
-        """Returns the plan for a rule's deltas, which also have error feedback."""
+        """Returns the plan for the deltas of local SGD and the like, which use error feedback."""
         plain = {name: {**each, "normalise": False} for name, each in self.on_device.items()}
         return self.without_rms()._replace(on_device=plain)
 
@@ -128,6 +128,7 @@ class CompressionPlan(NamedTuple):
         if chosen != "powersgd":
             return chosen
         settings, sides = self.on_device[chosen], len(gradient) + size // len(gradient)
+        # PowerSGD sends rank * (rows + columns) values, which must be min_ratio times fewer.
         return chosen if size >= settings["min_ratio"] * settings["rank"] * sides else "none"
 
     def tolerance(self, compressor: str, keeps_residuals: bool) -> Tolerance:

@@ -33,13 +33,12 @@ classes: dict[str, Any] = {}  # by the value of compress.own.class
 def _names_in(kind: type) -> set[str]:
     """Returns the attributes that the methods of a class use."""
     methods = (inspect.unwrap(each) for _, each in inspect.getmembers(kind, inspect.isroutine))
-    return {
-        name for each in methods if hasattr(each, "__code__") for name in each.__code__.co_names
-    }
+    codes = (each.__code__ for each in methods if hasattr(each, "__code__"))
+    return {name for code in codes for name in code.co_names}
 
 
 def register(compressor: Any, name: str = "") -> str:
-    """Returns the value of compress.own.class that selects this class or object."""
+    """Checks a class or object, and returns the unique compress.own.class that selects it."""
     kind = compressor if isinstance(compressor, type) else type(compressor)
     for method in "compress", "decompress":
         if not callable(getattr(compressor, method, None)):
@@ -67,7 +66,7 @@ def _value(text: str) -> Any:
 
 
 def load(text: str) -> Callable[[], Any]:
-    """Returns what creates an instance. comm::own_class() describes the text."""
+    """Returns a factory of instances for a text such as "FILE.py:Class(NAME=VALUE, ...)"."""
     name, *assignments = re.split(r"(?:\(|, )([\w.]+)=", text.removesuffix(")"))
     arguments = dict(zip(assignments[::2], map(_value, assignments[1::2])))
     given = _import(name)

@@ -172,6 +172,7 @@ class Exchange:
     def running_squares(self) -> dict[str, torch.Tensor]:
         """Returns the state of the normalised format, if any, as that of an exchange with one rank.
         It is the same on all ranks."""
+        # Each key begins with "RANK/". The result drops that rank's residuals, and calls it rank 0.
         state = {key.partition("/")[2]: each for key, each in self._own_state().items()}
         if not any(key.startswith("squares/") for key in state):
             return {}

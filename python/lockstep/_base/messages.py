@@ -87,17 +87,15 @@ def line_of(stack: traceback.StackSummary, home: str) -> str:
     """Returns the innermost line of the user's code, and the library function that it has
     called."""
     own = [each for each in stack if is_users_code(each.filename, home)]
-    outside = [each for each in stack if not each.filename.startswith(PYTHON_AND_LOCKSTEP)] or list(
-        stack
-    )
+    outside = [each for each in stack if not each.filename.startswith(PYTHON_AND_LOCKSTEP)]
+    outside = outside or list(stack)
     frame = (own or outside)[-1]
     inner = outside[-1]
     text = f"{frame.filename}:{frame.lineno}: {frame.line}"
     if inner is frame:
         return text
-    return (
-        f"{text} (in {inner.name}() at {inner.filename.rpartition('-packages/')[2]}:{inner.lineno})"
-    )
+    file = inner.filename.rpartition("-packages/")[2]  # relative to site-packages
+    return f"{text} (in {inner.name}() at {file}:{inner.lineno})"
 
 
 def current_line() -> str:

@@ -156,6 +156,7 @@ def modules_in(root: nn.Module) -> dict[str, nn.Module]:
 
 
 def _members(root: nn.Module, own: Callable[[nn.Module], Mapping[str, Any]]) -> dict[str, Any]:
+    """Returns the tensors that `own` lists in any submodule, each once, by their full names."""
     found: dict[int, tuple[str, Any]] = {}
     # The named_parameters() of such a wrapper omits this part of the names.
     hidden = (

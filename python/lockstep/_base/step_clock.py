@@ -52,12 +52,8 @@ class Step:
             wait_s = sum(_seconds(*each) for each in self.waits)
             overlap_s = _seconds(self.first_bucket, self.ended) if self.first_bucket else 0
             last_share = self.sizes[-1] / max(sum(self.sizes), 1) if overlap_s else 1
-            step = [
-                wait_s,
-                _seconds(self.began, self.ended),
-                max(overlap_s - wait_s, 0),
-                last_share,
-            ]
+            hidden_s = max(overlap_s - wait_s, 0)  # the computation that overlaps the transfers
+            step = [wait_s, _seconds(self.began, self.ended), hidden_s, last_share]
         return step + probe
 
 
@@ -75,9 +71,8 @@ class StepClock:
     def _mark(self) -> Any:
         if self.device.type != "cuda":
             return time.monotonic()
-        return torch.cuda.current_stream(self.device).record_event(
-            torch.cuda.Event(enable_timing=True)
-        )
+        event = torch.cuda.Event(enable_timing=True)
+        return torch.cuda.current_stream(self.device).record_event(event)
 
     def _start(self, device: torch.device) -> bool:
         """Returns whether the step is timed. A first step begins with its exchange."""
@@ -116,6 +111,7 @@ class StepClock:
         self.step.began, self.step.waits = self._mark(), []
 
     def end_step(self, level: str) -> None:
+        """Stores the step as typical of `level`, or of none if that is "", and begins the next."""
         self._start(self.device)
         self.step.level, self.step.ended = level, self._mark()
         self.bytes = sum(self.step.sizes)
@@ -126,7 +122,7 @@ class StepClock:
         """Collective. Times an exact all-reduce of about this share of a step's bytes."""
         if not self.bytes:
             return
-        size = min(max(int(share * self.bytes) // 4, 1), LARGEST_PROBE_BYTES // 4)
+        size = min(max(int(share * self.bytes) // 4, 1), LARGEST_PROBE_BYTES // 4)  # in fp32
         values, step = torch.zeros(size, dtype=torch.float32, device=self.device), self.step
         # The first one aligns the ranks, and uses up the burst of a token bucket. One delayed
         # latency would make the link seem fast.

@@ -17,7 +17,7 @@ UNSCALE = "_amp_foreach_non_finite_check_and_unscale_"  # that of GradScaler
 
 
 def plain_name(operator: Any) -> str:
-    """Returns an ATen operator's name without the marks of its variants, and else ""."""
+    """Returns an ATen operator's name without "_foreach_" and a final "_", and else ""."""
     namespace, name, *_ = *str(operator).split("."), ""
     name = name if namespace == "aten" else ""
     return name if name == UNSCALE else name.removeprefix("_foreach_").removesuffix("_")

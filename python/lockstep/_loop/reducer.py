@@ -327,13 +327,10 @@ class Reducer:
             self._reduce_unbucketed([mine[name] for name in sorted(unbucketed)])
 
     def _finish(self, exchange: Exchange, gradients: Tensors, divisor: int, rate: float) -> None:
-        """Collective. Completes the exchange under the audit."""
+        """Collective. Completes and times the exchange, and lets the audit sample both sides."""
         audit = self.levels.audit
-        audited = (
-            {name: gradients[name] for name in exchange.names if name in gradients}
-            if audit.is_due
-            else {}
-        )
+        names = exchange.names if audit.is_due else []
+        audited = {name: gradients[name] for name in names if name in gradients}
         audit.before(audited)
         for bucket in exchange.buckets:
             self.clock.add(bucket.flat)

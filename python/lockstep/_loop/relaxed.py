@@ -110,6 +110,5 @@ def apply_rule(
     barrier = _barrier_of(group)
     links = LibraryLinks(group, rule, settings, plan)
     label = f"optimizer {len(group.helpers)}"
-    return rules().add(
-        LocalSteps(rule, links, barrier, label, bool(plan.label), group.warn)
-    ), links.within
+    steps = LocalSteps(rule, links, barrier, label, bool(plan.label), group.warn)
+    return rules().add(steps), links.within

@@ -1,7 +1,8 @@
 """Decides from the samples whether an exchange estimates the mean at all, and how well.
 
 A *window* is some audits of the same weights. The *error share* of a tensor is the squared error of
-those weights in a window, divided by that plus their squared gradients.
+those weights in a window, divided by that plus their squared gradients. A *strike* is an audit in
+which a tensor is far from the true mean. sampling.py defines audits and samples.
 """
 
 from __future__ import annotations
@@ -95,6 +96,7 @@ class Audit:
         self.compressors[name] = self.plan.compressor_of(name, tensor)
 
     def _new_window(self) -> None:
+        """Draws other places to sample. The step is their seed, so all ranks draw the same."""
         self.places, self.sampled = Places(self.steps), 0
 
     def hurry(self) -> None:
@@ -165,12 +167,8 @@ class Audit:
         if sample.places is not self.summed:
             self.summed, self.sums = sample.places, {}
         errors, floor = (found.decoded - found.exact).square(), found.resolution[:, None]
-        terms = (
-            (errors - floor).relu(),
-            found.decoded.square(),
-            found.exact.square(),
-            found.exact == 0,
-        )
+        excess = (errors - floor).relu()  # beyond what the gradient's own type causes
+        terms = excess, found.decoded.square(), found.exact.square(), found.exact == 0
         stacked = torch.stack(terms, 1)
         # The script handles NaN and Inf.
         for name, row, is_finite in zip(names, stacked, stacked.sum((1, 2)).isfinite().tolist()):
@@ -194,7 +192,7 @@ class Audit:
             elif error > bound or bias > LARGEST_BIAS:
                 # After a spike, error feedback releases an error that shrinks quickly.
                 count, last = earlier.get(name, (0, 0))
-                persists = absolute > last / 4
+                persists = absolute > last / 4  # squared, so it has not even halved
                 self.strikes[name] = count + 1 if persists else 1, absolute
         failed = [name for name, (count, _) in self.strikes.items() if count >= STRIKES]
         if set(unbounded.values()) == {True}:  # a single one may be far off by chance
@@ -205,7 +203,7 @@ class Audit:
             self.failure = f"the decoded values of {listing(failed)} are far from the true mean"
 
     def _shares(self) -> dict[str, Share]:
-        """Returns the shares of the window."""
+        """Returns each tensor's Share. `ratios` has each weight's squared error over its signal."""
         errors, decoded, exact, zeros = torch.stack([*self.sums.values()]).unbind(1)
         shares = (errors.sum(1) / (errors + exact).sum(1)).nan_to_num(0)
         ratios = (errors / torch.minimum(decoded, exact)).where(exact > 0, 0).nan_to_num(0)

@@ -1,5 +1,5 @@
 """The compressor of each tensor: the setting, the level that `auto` has selected, and what the
-audit allows."""
+audit allows. The *levels* are none, int8, int4 and int2; limits.py defines a tensor's *limit*."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .audit import WINDOWS, Audit, Share
 from .limits import Limits, harm
 
 NO_OPTIMIZERS: Mapping[str, bool] = {}
-LAYER_NUMBER = r"(?<![^.])\d+(?=\.)"
+LAYER_NUMBER = r"(?<![^.])\d+(?=\.)"  # the 3 in "layers.3.weight"
 
 
 @dataclass
@@ -114,6 +114,7 @@ class Levels:
         return costs
 
     def _explain_optimizers(self) -> None:
+        """Logs once which optimizers may not be elementwise, and so keep `auto` at 8 bits."""
         names = sorted(name for name, is_known in self.optimizers.items() if not is_known)
         if names and not self.has_explained:
             self.has_explained = True
@@ -198,9 +199,8 @@ class Levels:
         is_known = self.setting._replace(rules=self.cure).ruled
         if new := {name: "none" for name, tensor in zip(names, shares) if not is_known(tensor)}:
             level, self.cure = "note" if self.cure else "warning", [*self.cure, *new.items()]
-            rules = json.dumps(
-                [f"{each}={name}" for each, name in (*self.cure, *self.setting.rules)]
-            )
+            pairs = *self.cure, *self.setting.rules
+            rules = json.dumps([f"{pattern}={name}" for pattern, name in pairs])
             self.say(
                 f"{level}: {self.setting.label} loses small gradients of {listing(shares)}: "
                 f"{harm(next(iter(shares.values())))}. To avoid that, use "

@@ -1,7 +1,8 @@
 """The *limit* of a tensor is the coarsest level that `auto` may use for it.
 
 One rule holds at every level: a tensor takes the coarsest one at which its error stays below the
-thresholds. The audit measures the current level, which also predicts the next coarser one.
+thresholds. The audit measures the current level, which also predicts the next coarser one. A limit
+moves once WINDOWS windows (audit.py) agree. After a harmful error, a tensor *rests* at a finer one.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ BITS = {"none": "all", "int8": "8", "int4": "4", "int2": "2"}
 
 def harm(share: Share, level: str = "", growth: float = 1) -> str:
     """Returns what this multiple of the errors would do at a level of `auto`, or "" if nothing."""
-    error = growth * share.error / (growth * share.error + 1 - share.error)
+    error = growth * share.error / (growth * share.error + 1 - share.error)  # as a share
     if level == "int2" and (share.zeros or share.seen < LEAST_SEEN):
         return "gradients with zeros, or with a few large rows, would be too imprecise"
     limit = TWO_BIT_SHARE if level == "int2" else SHARE_LIMIT

@@ -46,7 +46,7 @@ def kinds_of(optimizer: Optimizer) -> dict[str, bool]:
 
 
 def optimizers() -> list[Optimizer]:
-    """Returns all optimizers. That is rare, so it is not worth following them all along."""
+    """Returns all optimizers. It scans the heap, because it is rarely needed."""
     return [each for each in gc.get_objects() if issubclass(type(each), Optimizer)]
 
 

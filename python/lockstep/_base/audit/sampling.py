@@ -136,7 +136,7 @@ class Sample:
         count = len(self.outputs)
         parts = self.sums.cpu().double().split([1, HASH_BITS, count, count, *[count * VALUES] * 2])
         flags, bits, own_squares, squares, exact, decoded = parts
-        if self.shard is None and (bits % self.ranks).any():
+        if self.shard is None and (bits % self.ranks).any():  # their hashes differ
             return None
         constants = [
             (self.inputs[name][2], factor, _underflow(each.dtype))
@@ -150,11 +150,5 @@ class Sample:
         scale = torch.maximum(scale, exact.square().mean(1)) + resolution
         units = scale.where(scale.isfinite(), math.nan).sqrt()[:, None]
         is_empty = (squares == 0) & exact.any(1)
-        return Measurement(
-            exact / units,
-            decoded.view_as(exact) / units,
-            scale,
-            resolution / scale,
-            is_empty,
-            bool(flags),
-        )
+        samples = exact / units, decoded.view_as(exact) / units
+        return Measurement(*samples, scale, resolution / scale, is_empty, bool(flags))

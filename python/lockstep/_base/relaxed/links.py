@@ -122,7 +122,7 @@ class Links(abc.ABC):
 
     @property
     def is_unequal(self) -> bool:
-        return self.lanes * self.groups != self.ranks
+        return self.lanes * self.groups != self.ranks  # `lanes` is the size of the smallest group
 
     def _average_by_ranks(self, flat: torch.Tensor) -> None:
         """Averages over the groups in place, and weights each group by its number of ranks."""

@@ -19,6 +19,7 @@ from .states import Event, Reason
 
 # These methods of nn.Module save, copy or convert the weights. A forward pass does not count.
 READS = "state_dict", "__getstate__", "named_parameters", torch_private.CONVERT_MODULE
+COMMON_CALL = "parameters", "named_parameters"  # a caller and its callee; that is not a read
 
 
 def call_site() -> int:
@@ -77,10 +78,8 @@ class Rules:
             caller = sys._getframe(1)  # overrides may stand between parameters() and this call
             while caller.f_code.co_name in ("named_parameters", "<listcomp>") and caller.f_back:
                 caller = caller.f_back
-            is_common = caller.f_code.co_name == "parameters"
-            if (
-                is_common and method.__name__ == "named_parameters"
-            ) or torch_private.dispatch_modes():
+            is_common = (caller.f_code.co_name, method.__name__) == COMMON_CALL
+            if is_common or torch_private.dispatch_modes():
                 return method(module, *arguments, **keywords)
             return notify_and_call(module, *arguments, **keywords)
 

@@ -133,6 +133,7 @@ class Synchroniser:
             self.outer_s += time.monotonic() - began
 
     def _status(self, reason: Reason, line: str, survey: Survey) -> Status:
+        """Returns what this rank reports at a synchronisation point, after running its checks."""
         follows_step = reason in (Reason.PERIOD, Reason.STEP)
         findings = self.checks.findings(reason is not Reason.READ, follows_step)
         return Status(

@@ -46,10 +46,9 @@ def is_plain(tensor: Tensor) -> bool:
 
 @functools.cache
 def _is_plumbing(code: CodeType) -> bool:
-    file = code.co_filename
-    return bool(
-        file.startswith(OWN_FILES) or PLUMBING.search(file) or PASSING_ON.fullmatch(code.co_name)
-    )
+    """Returns whether a function only passes a collective on, so that messages name its caller."""
+    is_internal = code.co_filename.startswith(OWN_FILES) or PLUMBING.search(code.co_filename)
+    return bool(is_internal or PASSING_ON.fullmatch(code.co_name))
 
 
 def calling_line() -> str:
@@ -63,7 +62,7 @@ def calling_line() -> str:
 
 
 def scatters_by_all_reduce(group: Any, device: torch.device) -> bool:
-    """Returns whether a reduce-scatter sends as much as an all-reduce, instead of half."""
+    """Returns whether a reduce-scatter sends as much as an all-reduce, as Gloo's does, not half."""
     return backend_of(device, group) == "gloo"
 
 
@@ -109,7 +108,7 @@ class Call:
 
     @property
     def is_regular(self) -> bool:
-        """Returns whether the tensors are dense and fit each other, as a lane needs."""
+        """Returns whether the tensors are dense and match in type and size, as lane.py needs."""
         copies = self.group.size() if self.collective in (ALL_GATHER, REDUCE_SCATTER) else 1
         for whole, part in zip(self.wholes, self.parts):
             tensors = tensors_in(whole)

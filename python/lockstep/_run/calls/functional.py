@@ -1,5 +1,5 @@
 """Passes PyTorch's functional collectives to the interception, through a kernel in Python that
-precedes each operator's own."""
+precedes each operator's own. `backend` executes the latter, and a *lane* (lane.py) may instead."""
 
 from __future__ import annotations
 
@@ -38,6 +38,7 @@ class Receiver(Protocol):
 
 
 def _output(collective: str, source: Tensor, ranks: int) -> Tensor:
+    """Returns an empty tensor with the shape of the collective's result for this input."""
     rows = {ALL_GATHER: lambda n: n * ranks, REDUCE_SCATTER: lambda n: n // ranks}.get(collective)
     return source.new_empty((rows(len(source)), *source.shape[1:]) if rows else source.shape)
 
@@ -78,6 +79,8 @@ class Operators:
             return backend()
 
     def _collective(self, name: str, backend: Any, *arguments: Any, out: Any = None) -> Any:
+        """The kernel of the operator `name`. Returns the backend's result, or waits for the lane's
+        Work and returns the outputs. A name that ends with "_" works in place."""
         (collective, place), inputs = OPERATORS[name], tensors_in(arguments[0])
         group = private.functional_group(arguments[place])
         is_known = inputs and all(is_plain(each) and each.ndim for each in inputs)

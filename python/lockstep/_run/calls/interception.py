@@ -1,4 +1,4 @@
-"""Sees each collective of the script, counts it in the ledger, and offers it to its lane.
+"""Sees each collective of the script, counts it in the ledger, and offers it to its lane (lane.py).
 
 torch.distributed's functions all end in a method of ProcessGroup. Functional collectives, which
 compiled code and DTensors use, are operators, and DDP sends from C++.
@@ -75,9 +75,8 @@ def _is_ordinary(collective: str, options: Any) -> bool:
     """Returns whether a lane can do what these options of a method ask for."""
     if collective in SUMS:
         reduction = getattr(options, "reduceOp", None)
-        return reduction is not None and any(
-            reduction == each for each in (dist.ReduceOp.SUM, dist.ReduceOp.AVG)
-        )
+        linear = dist.ReduceOp.SUM, dist.ReduceOp.AVG
+        return reduction is not None and any(reduction == each for each in linear)
     return collective == ALL_GATHER or (collective == BROADCAST and hasattr(options, "rootRank"))
 
 
@@ -140,16 +139,18 @@ class Interception(Observer):
             self._end_step()
 
     def _end_step(self) -> None:
+        """Ends a step in the ledger, and decides whether the next one is counted: all are if a
+        setting has changed the traffic, and otherwise only the first ones and a few samples."""
         marks, context = self.marks, self.context
         marks.steps, marks.events, marks.has_gradients = marks.steps + 1, marks.events + 1, False
         self.in_flight.clear()
         is_changed = any(each.plan.label for each in context.averages)
         is_changed = is_changed or any(each.is_on for each in context.gathers)
-        # The verdict reads the ledger in the steps that are powers of two, so those before count.
+        # The bottleneck report reads the ledger at powers of two, so the steps before those count.
         is_sampled = marks.steps < FIRST_STEPS or (marks.steps + 1) & (marks.steps + 2) == 0
         counts = context.directory.rank == 0 and not context.groups.own_loop
         self.ledger.end_step(counts and (is_changed or is_sampled))
-        is_due = marks.steps >= FIRST_STEPS and marks.steps & (marks.steps - 1) == 0
+        is_due = marks.steps >= FIRST_STEPS and marks.steps & (marks.steps - 1) == 0  # 16, 32, ...
         if is_due and is_changed and self.ledger.has_reported:  # its share may have been early
             context.report_ledger()
         if not self.has_lanes:  # an operator in Python takes as long as a small collective
@@ -158,7 +159,8 @@ class Interception(Observer):
             self.on_step(marks.steps)
 
     def lane_of(self, group: Any, collective: str, wholes: Any) -> Lane | None:
-        """Counts a call in its lane and returns the lane, or None if there is no active one."""
+        """Counts a call in its lane and returns the lane. Returns None if no lane suits the call,
+        or if its lane is skipping calls until the one with the number `wakes`."""
         tensors = tensors_in(wholes)
         if not _is_large_and_dense(tensors) or group in self.batching:
             return None
@@ -182,6 +184,7 @@ class Interception(Observer):
         self.context.gathers[:] = (each for each in self.context.gathers if each.group in alive)
 
     def _new_lane(self, group: Any, kind: str) -> Lane | None:
+        """Returns Gathers or Sums for a group, or None if the settings do not apply to it."""
         context = self.context
         if group not in torch_private.group_names() or group.size() == 1:
             return None
@@ -249,6 +252,7 @@ class Interception(Observer):
         return is_wanted and not hasattr(self.own, "is_sending")
 
     def _method(self, name: str, method: Callable[..., Any]) -> Any:
+        """Returns a replacement for this method of ProcessGroup, which passes calls to run()."""
         collective, whole, part = METHODS[name]
 
         @functools.wraps(method)
@@ -270,6 +274,7 @@ class Interception(Observer):
     def _broadcast_buffers(
         self, broadcast: Any, group: Any, tensors: list[Tensor], size: int, src: int = 0
     ) -> None:
+        """Replaces DDP's coalesced broadcast, which is in C++ and would otherwise go unseen."""
         backend = functools.partial(broadcast, group, tensors, size, src)
         if not (self.is_watching and isinstance(group, dist.ProcessGroup)):
             return backend()  # type: ignore[no-any-return]
@@ -297,6 +302,8 @@ class Interception(Observer):
             yield
 
     def _wait(self, wait: Callable[..., Any]) -> Any:
+        """Returns a replacement for the wait() of a Work or Future, which times it for `auto`."""
+
         @functools.wraps(wait)
         def timed(*arguments: Any, **keywords: Any) -> Any:
             if not self.in_flight:

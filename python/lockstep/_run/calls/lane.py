@@ -19,7 +19,7 @@ from ..distributed.context import Context
 from .call import Call
 
 LARGE_BYTES = 8192  # a smaller call costs mostly latency
-RECURRING_STEPS = 3
+RECURRING_STEPS = 3  # a lane begins once its calls have occurred in this many steps
 MOST_GAP = 64  # the gap between two attempts to begin doubles up to this many calls
 # The gap is at least calls / GAP_DIVISOR, so that attempts stay rare in a lane that never recurs.
 GAP_DIVISOR = 64
@@ -59,7 +59,7 @@ class Lane:
                 self._try_to_begin(call.device)
         if self.calls < self.due:
             return
-        if self.calls == self.wakes:
+        if self.calls == self.wakes:  # the first round, or the first after skipped ones
             self.due += self.period
             self.wake()
         else:
@@ -77,14 +77,14 @@ class Lane:
         sums = torch.tensor(own, dtype=torch.int64, device=device)
         dist.all_reduce(sums, group=self.group)
         recurring, last, current = (each // len(self.members) for each in sums.tolist())
-        if recurring:
+        if recurring:  # the floor of the mean is 1 only if all members have sent 1
             self.period = last
-            self.due = self.wakes = self.calls + (1 - current) % last
+            self.due = self.wakes = self.calls + (1 - current) % last  # a step's first call
         else:
             self.due += max(min(self.calls, MOST_GAP), self.calls // GAP_DIVISOR)
 
     def idle_rounds(self) -> int:
-        """Returns how many rounds to skip after this one, because the link is fast."""
+        """Returns the rounds to skip: IDLE_ROUNDS after TIMED_ROUNDS uncompressed ones."""
         is_idle = self.choice is not None and self.choice.name == "none" and self.choice.is_settled
         self.timed_rounds = self.timed_rounds % TIMED_ROUNDS + 1 if is_idle else 0
         return IDLE_ROUNDS if self.timed_rounds == TIMED_ROUNDS else 0

@@ -1,5 +1,5 @@
 """Follows the backward passes for the lanes: it counts them, shows their gradients to the
-witnesses, and starts and ends an observation."""
+witnesses (witness.py), and starts and ends an observation (provenance.py)."""
 
 from __future__ import annotations
 
@@ -47,6 +47,7 @@ class Passes:
             self.observe(any(each.is_observing for each in self.sums))
 
     def _begin(self) -> None:
+        """Counts a pass. If the second one finds no optimizer, each pass ends the previous step."""
         marks = self.marks
         if marks.passes == 1 and not self.has_optimizer:
             self.has_optimizer = bool(optimizers())

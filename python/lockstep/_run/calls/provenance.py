@@ -3,6 +3,7 @@
 A gradient is born when autograd delivers it to a parameter. It stays one while operators copy,
 cast, join, pad or scale it, or add another gradient of the same parameter. Any other operator makes
 what it writes unknown. Compiled kernels are invisible here, so witness.py checks the result.
+regions.py stores what is known, as *runs* of consecutive values.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ Move = tuple[Tensor, list[Run]]  # a part of an operator's output, and its value
 
 @functools.cache
 def _describe(operator: Any) -> tuple[str, list[tuple[int, str]]]:
-    """Returns an operator's name without the marks of its variants, and its written arguments."""
+    """Returns an operator's name without "_foreach_" and a final "_", and what it writes to."""
     if str(operator).startswith("c10d."):  # its schemas do not say that it writes
         return "", [(0, "")]
     return dispatch.plain_name(operator), dispatch.written_arguments(operator)
@@ -84,6 +85,7 @@ class Provenance(torch_private.TorchDispatchMode):
         return True
 
     def note_gradient(self, parameter: Tensor, gradient: Tensor) -> None:
+        """A gradient hook. Marks the tensor's storage as holding this parameter's gradient."""
         if gradient.ndim > 1 or gradient.numel() > LONGEST_VECTOR:
             self.matrices[id(parameter)] = parameter
         self.regions.write(gradient, [Run(gradient.numel(), id(parameter))])
@@ -98,7 +100,7 @@ class Provenance(torch_private.TorchDispatchMode):
             args[index] if index < len(args) else keywords.get(key) for index, key in written
         ]
         outputs = tensors_in(changed or result)
-        if name == dispatch.UNSCALE:
+        if name == dispatch.UNSCALE:  # GradScaler only scales, so gradients remain gradients
             return result
         moves = list(self._moves(name, args, keywords, outputs))
         for each in outputs if changed else ():
@@ -130,6 +132,7 @@ class Provenance(torch_private.TorchDispatchMode):
     def _joined(
         self, name: str, output: Tensor, parts: Sequence[Tensor], axis: int = 0
     ) -> Iterator[Move]:
+        """Yields each input's slice of the result of cat or stack, if any input has a gradient."""
         inputs = [each for each in parts if each.numel()]
         runs = list(map(self.regions.read, inputs))
         if any(run.source > ZERO for each in runs for run in each):
@@ -139,9 +142,10 @@ class Provenance(torch_private.TorchDispatchMode):
     def _padded(
         self, output: Tensor, source: Tensor, widths: Sequence[int], value: float = 0
     ) -> Iterator[Move]:
+        """Yields a zero-padded output as zeros, and then its inner part with the source's runs."""
         if value == 0 and min(widths, default=0) >= 0:  # a negative width crops
             inner = output.detach()
-            for axis, before in enumerate(widths[::2], 1):
+            for axis, before in enumerate(widths[::2], 1):  # pairs of widths, last axis first
                 inner = inner.narrow(-axis, before, source.shape[-axis])
             yield output, [Run(output.numel(), ZERO)]
             yield inner, self.regions.read(source)

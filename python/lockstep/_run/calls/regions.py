@@ -37,6 +37,7 @@ class Piece(NamedTuple):
     layout: Any = None  # the shape and the strides, unless the values are stored in order
 
     def within(self, start: int, stop: int) -> Piece:
+        """Returns the part in a range. Cutting a piece with a layout makes its values unknown."""
         start, stop = max(start, self.start), min(stop, self.stop)
         is_broken = self.layout is not None and stop - start < self.stop - self.start
         source = UNKNOWN if is_broken else self.source
@@ -48,7 +49,7 @@ def merged(runs: Iterable[Run]) -> list[Run]:
     result: list[Run] = []
     for run in (each for each in runs if each.size):
         run = run if run.source > ZERO else Run(run.size, run.source)
-        last = result[-1] if result else Run(0, UNKNOWN - 1)
+        last = result[-1] if result else Run(0, UNKNOWN - 1)  # which matches no source
         follows = run.source <= ZERO or run.offset == last.offset + last.size
         if run.source == last.source and follows:
             result[-1] = last._replace(size=last.size + run.size)
@@ -94,6 +95,7 @@ def _layout(tensor: Tensor) -> Any:
 
 
 def _has_rows(tensor: Tensor, start: int, stop: int) -> bool:
+    """Returns whether a view with this _span() has gaps, and few enough rows to follow each."""
     return stop - start != tensor.numel() and tensor.ndim > 1 and len(tensor) <= MOST_ROWS
 
 
@@ -109,27 +111,26 @@ class Regions:
 
     @staticmethod
     def _overlapping(pieces: list[Piece], start: int, stop: int) -> slice:
+        """Returns the slice of the sorted pieces that overlap the range from `start` to `stop`."""
         first = bisect.bisect_left(pieces, (start,))
         first -= 1 if first and pieces[first - 1].stop > start else 0
         return slice(first, bisect.bisect_left(pieces, (stop,)))
 
     def read(self, tensor: Tensor) -> list[Run]:
+        """Returns the runs of a tensor's values. In a permuted view, only a single run is known."""
         pieces = self._pieces(tensor) if is_plain(tensor) and tensor.numel() else None
         if not pieces:
             return merged([Run(tensor.numel(), UNKNOWN)])
         (start, stop), layout = _span(tensor), _layout(tensor)
-        found = [
-            each.within(start, stop) for each in pieces[self._overlapping(pieces, start, stop)]
-        ]
+        overlapping = pieces[self._overlapping(pieces, start, stop)]
+        found = [each.within(start, stop) for each in overlapping]
         if layout is not None and _has_rows(tensor, start, stop):
             return merged(itertools.chain.from_iterable(map(self.read, tensor.unbind())))
         runs: list[Run] = []
         for piece in found:
             source = piece.source if piece.layout == layout or piece.source == ZERO else UNKNOWN
-            runs += (
-                Run(piece.start - start, UNKNOWN),
-                Run(piece.stop - piece.start, source, piece[3]),
-            )
+            gap = Run(piece.start - start, UNKNOWN)
+            runs += gap, Run(piece.stop - piece.start, source, piece.offset)
             start = piece.stop
         runs = merged([*runs, Run(stop - start, UNKNOWN)])
         if layout is None:
@@ -159,6 +160,7 @@ class Regions:
         self._replace(pieces, start, stop, _placed(runs, start, layout) if is_stored else [])
 
     def _replace(self, pieces: list[Piece], start: int, stop: int, new: Iterable[Piece]) -> None:
+        """Puts `new` in place of a range of the pieces. Unknown values are not stored."""
         place = self._overlapping(pieces, start, stop)
         old = pieces[place]
         before = [each.within(0, start) for each in old[:1] if each.start < start]

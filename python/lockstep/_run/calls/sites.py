@@ -52,7 +52,7 @@ def gradients_in(call: Call, provenance: Provenance, least: int) -> Found:
         if any(each[-1] != part.numel() for each in starts):
             continue
         cuts, current = sorted(set().union(*starts)), [0] * len(rows)
-        for start, stop in zip(cuts, cuts[1:]):
+        for start, stop in zip(cuts, cuts[1:]):  # no row changes its run between two cuts
             current = [at + 1 if own[at + 1] == start else at for at, own in zip(current, starts)]
             runs = [row[at] for row, at in zip(rows, current)]
             owners = [provenance.matrices.get(each.source) for each in runs]
@@ -66,7 +66,7 @@ def gradients_in(call: Call, provenance: Provenance, least: int) -> Found:
 def named(
     sites: Mapping[Key, Sequence[Segment]], found: Mapping[Key, Found]
 ) -> Iterator[list[str]]:
-    """Yields unique names for the segments of each site."""
+    """Yields the names of each site's segments: the parameter or the line, with #N if repeated."""
     names, counts = parameter_names(), collections.Counter[str]()
     for key, segments in sites.items():
         own = []
@@ -78,7 +78,7 @@ def named(
 
 
 class Site:
-    """The segments of a site by name, and their witnesses. A declared site has none."""
+    """The segments of a site by name, and their witnesses, unless the user has declared it."""
 
     def __init__(self, number: int, segments: dict[str, Segment], found: Found) -> None:
         self.number, self.segments = number, segments

@@ -3,6 +3,7 @@
 Once `auto` or the user has selected a compressor, the lane observes some rounds, and its members
 agree on the sites. Before each such call, they vote on whether it has the expected gradients. If
 one disagrees, the backend executes it. The formats, the audit and the controller are those of DDP.
+lane.py defines *rounds*, and sites.py *sites* and *segments*. A *gap* is the rest of a call.
 """
 
 from __future__ import annotations
@@ -76,9 +77,12 @@ class Sums(Lane):
         self.context.directory.print(selection + scope)
 
     def _shape(self, values: int, dtype: torch.dtype) -> Tensor:
+        """Returns a stand-in for a matrix of this many values, which has memory for only one."""
         return self.last.new_empty(1, dtype=dtype).expand(1, values)
 
     def end_round(self) -> int:
+        """Collective. Ends the controller's step. With a compressor, it advances the observation,
+        and creates the exchange once the sites are agreed. Returns the rounds to skip."""
         average = self.average
         assert average is not None
         # Until they are observed, all values may be gradients. With accumulation, a round sends
@@ -157,9 +161,8 @@ class Sums(Lane):
         sizes: collections.Counter[str] = collections.Counter()
         for key in exact:
             sizes[key.line] += sum(key.sizes)
-        self.context.ledger.not_gradients |= sizes.keys() - {
-            key.line for key, found in self.found.items() if found
-        }
+        with_gradients = {key.line for key, found in self.found.items() if found}
+        self.context.ledger.not_gradients |= sizes.keys() - with_gradients
         for line, size in sizes.most_common(1):
             text = (
                 f"the {self.collective} in {line}, whose values Lockstep cannot trace to the "
@@ -180,7 +183,7 @@ class Sums(Lane):
         return OBSERVING_PERIOD
 
     def _create(self, average: Average) -> None:
-        """Collective."""
+        """Collective. Creates the exchange, with a bucket per site. A reduce-scatter needs none."""
         compressed = (
             {name: self.shapes[name] for name in self._compressed(site, average)}
             for site in self.sites.values()
@@ -193,6 +196,7 @@ class Sums(Lane):
         return {n: e for n, e in site.segments.items() if level(n, self.shapes[n]) != "none"}
 
     def _key(self, call: Call) -> Key:
+        """Returns the key of a call's site, and counts the call among the alike ones of a pass."""
         if self.passes != self.marks.passes:
             self.ordinals, self.passes = collections.Counter(), self.marks.passes
         alike = call.line, tuple(each.numel() for each in call.parts), call.parts[0].dtype
@@ -200,6 +204,7 @@ class Sums(Lane):
         return Key(*alike, self.ordinals[alike])
 
     def serve(self, call: Call) -> Work | None:
+        """Collective. Returns the Work of a compressed call, or None to leave it to the backend."""
         average = self.average
         if average is None:
             return None
@@ -271,7 +276,7 @@ class Sums(Lane):
             with torch.inference_mode(call.parts[0].is_inference()):
                 reduce(call, average, segments, list(_gaps(call, segments)))
             work.source.set_result(list(call.parts))
-        for each in call.parts if self.provenance else ():
+        for each in call.parts if self.provenance else ():  # a sum is no local gradient
             self.provenance.regions.write(each)  # type: ignore[union-attr]
         call.entry.counted += average.ranks.sent - before
         return work
@@ -279,6 +284,7 @@ class Sums(Lane):
     def _all_reduce(
         self, call: Call, average: Average, segments: Mapping[str, Segment], gaps: list[Segment]
     ) -> None:
+        """Collective. Averages the segments in place, while one exact all-reduce sums the gaps."""
         flat = [each.data.view(-1) for each in call.parts]
         for index, (whole, part) in enumerate(zip(call.wholes, call.parts)):
             if whole is not part:  # a functional collective
@@ -291,7 +297,7 @@ class Sums(Lane):
             summing = dist.all_reduce(sums, group=self.group, async_op=True)
         gradients = {name: cut(each) for name, each in segments.items()}
         average.send(gradients, complete=True)
-        for each in () if call.averages else gradients.values():
+        for each in () if call.averages else gradients.values():  # the call wants the sum
             each.mul_(ranks.size)
         if gaps:
             summing.wait()
@@ -300,6 +306,7 @@ class Sums(Lane):
     def _reduce_scatter(
         self, call: Call, average: Average, segments: Mapping[str, Segment], gaps: list[Segment]
     ) -> None:
+        """Collective. Reduce-scatters the segments with their compressors, and the gaps exactly."""
         size = average.ranks.size
         wholes = [
             (each if isinstance(each, Tensor) else torch.stack([*each])).data.view(size, -1)
@@ -319,6 +326,7 @@ class Sums(Lane):
 
 
 def _has_equal_rows(call: Call) -> bool:
+    """Returns whether all ranks' parts have one size. A list of parts may be uneven."""
     lists = (each for each in call.wholes if not isinstance(each, Tensor))
     return all(len({*map(torch.numel, each)}) == 1 for each in lists)
 
@@ -330,7 +338,8 @@ def _cut(tensors: list[Tensor], segment: Segment) -> Tensor:
 def _gaps(call: Call, segments: Mapping[str, Segment]) -> Iterator[Segment]:
     """Yields the parts of the call outside the segments, which are sorted."""
     ends = [0] * len(call.parts)
-    for each in *segments.values(), *(Segment(i, e.numel(), 0) for i, e in enumerate(call.parts)):
+    sentinels = [Segment(index, each.numel(), 0) for index, each in enumerate(call.parts)]
+    for each in *segments.values(), *sentinels:  # those yield the gap at the end of each tensor
         if ends[each.tensor] < each.start:
             yield Segment(each.tensor, ends[each.tensor], each.start)
         ends[each.tensor] = each.stop

@@ -12,7 +12,7 @@ import weakref
 import torch
 from torch import Tensor
 
-VALUES = 64
+VALUES = 64  # sampled from each gradient
 MOST_PASSES = 256  # of one accumulation
 # Rounding to bfloat16 in each of that many passes leaves this much of the squared cosine.
 LEAST_FIT = 0.998
@@ -39,7 +39,7 @@ class Witness:
         """Returns whether the values fit the samples, which it then forgets. The zeros of an unused
         parameter fit. NaN and Inf do not; at places that are not sampled, the formats keep them."""
         seen = values.take(self._places_on(values.device)).cpu().double()
-        sums = torch.stack([*self.samples] or [seen * 0]).to(seen).cumsum(0)
+        sums = torch.stack([*self.samples] or [seen * 0]).to(seen).cumsum(0)  # of the last n
         self.samples.clear()
         lengths = sums.square().sum(1) * seen.square().sum()
         fits = ((sums * seen).sum(1).square() >= LEAST_FIT * lengths) & (lengths > 0)

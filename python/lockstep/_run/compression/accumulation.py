@@ -43,6 +43,7 @@ class Increments:
             self.work = self.all_reduce(self.sums)
 
     def add(self, results: Mapping[str, Tensor]) -> None:
+        """Adds mean(c) * base to the averaged results in place, and keeps them as the new bases."""
         if self.work is not None:
             self.work.wait()
         for name, share in zip(self.own, self.sums / self.ranks):

@@ -110,6 +110,7 @@ class Average:
         context.averages.append(self)
 
     def _say(self, text: str) -> None:
+        """Prints a line once for the group, and names its ranks unless it has all."""
         if self.ranks.rank == 0:
             is_part = self.ranks.size < len(self.context.groups.everyone)
             self.context.directory.print(f"{text} (ranks {self.members})" if is_part else text)
@@ -123,9 +124,8 @@ class Average:
 
     def add_transfer(self, *tensors: torch.Tensor) -> None:
         """Tells the clock and the ledger that these gradients are summed."""
-        is_halved = self.scatters and not scatters_by_all_reduce(
-            self.ranks.group, tensors[0].device
-        )
+        group = self.ranks.group  # a true reduce-scatter sends half the bytes of an all-reduce
+        is_halved = self.scatters and not scatters_by_all_reduce(group, tensors[0].device)
         self.clock.add(*tensors, share=0.5 if is_halved else 1)
         self.meter.enter(tensors, is_halved, compresses=bool(self.plan.label))
 
@@ -150,14 +150,14 @@ class Average:
         return self.choice.is_settled and self.plan == self.levels.plan
 
     def _update(self) -> None:
-        """Sets `plan`, which has the compressors in use."""
+        """Sets `plan`. It is exact during compress.exact_steps, and while a stored state waits."""
         is_exact = self.levels.exact_steps or self.awaits_state
         self.plan = self.levels.setting.exact if is_exact else self.levels.plan
 
     def begin(self, tensors: Tensors) -> None:
         """Restarts the audit and the count of bytes, for these tensors with the current plan."""
         self.audit.restart(self.plan, tensors)
-        self.steps = self.measured_from = 0  # the latter is the end of the filling
+        self.steps = self.measured_from = 0  # the latter: when the running RMS became full
         self.meter.restart()
 
     def create(self, buckets: Sequence[Tensors], per_call: bool = False) -> None:
@@ -201,6 +201,7 @@ class Average:
         self.begin({})
 
     def _free(self, keeps_rms: bool = False) -> None:
+        """Frees the exchange. If it `keeps_rms`, the next one continues with its running RMS."""
         if not keeps_rms:
             self.squares = {}
         if self.exchange is not None:
@@ -295,7 +296,7 @@ class Average:
         if self.plan != before:
             self._free(keeps_rms=bool(self.plan.label))
             self.begin({})
-        elif self.audit.steps <= self.audit.filled:
+        elif self.audit.steps <= self.audit.filled:  # 16 bits are sent, which is not typical
             self.measured_from = self.steps
             if self.audit.steps == self.audit.filled:
                 self.meter.restart()
@@ -376,8 +377,7 @@ class Average:
 def in_buckets(shards: Tensors) -> list[dict[str, torch.Tensor]]:
     """Returns the shards in groups of about SHARD_BUCKET_VALUES values."""
     buckets: dict[int, dict[str, torch.Tensor]] = {}
-    for (name, shard), end in zip(
-        shards.items(), itertools.accumulate(map(torch.numel, shards.values()))
-    ):
+    ends = itertools.accumulate(map(torch.numel, shards.values()))
+    for (name, shard), end in zip(shards.items(), ends):
         buckets.setdefault(end // SHARD_BUCKET_VALUES, {})[name] = shard
     return list(buckets.values())

@@ -95,9 +95,8 @@ class TwoShot(Codec):
         self, ranks: Ranks, tensors: Tensors, name: str, settings: Mapping[str, Any]
     ) -> None:
         super().__init__(ranks, tensors)
-        self.operations, self.notes = kernels.fastest(
-            name, bool(settings.get("rotate")), self.empty.device
-        )
+        rotates = bool(settings.get("rotate"))
+        self.operations, self.notes = kernels.fastest(name, rotates, self.empty.device)
         # Tensors share no block, because their scales can differ by any factor.
         self.sizes = {key: size + -size % BLOCK for key, size in self.sizes.items()}
         values = sum(self.sizes.values())
@@ -106,7 +105,7 @@ class TwoShot(Codec):
         self.states: list[State] = [None] * (1 + len(ranks.stages))  # per encoding
         if not settings["feedback"]:
             return
-        self.roles = torch.arange(2, device=self.empty.device)
+        self.roles = torch.arange(2, device=self.empty.device)  # Residual's source and target
         row_bytes = self.operations.of_residual().row_bytes
         rows = self.roles.new_zeros(blocks, 2, row_bytes, dtype=torch.int8)
         self.state = [rows, self.roles]
@@ -132,7 +131,7 @@ class TwoShot(Codec):
 
     def end_step(self, is_finite: torch.Tensor) -> None:
         if self.state:
-            self.roles.bitwise_xor_(is_finite)
+            self.roles.bitwise_xor_(is_finite)  # a finite step swaps the old and new residual
 
 
 class Normalised(TwoShot):
@@ -157,7 +156,8 @@ class Normalised(TwoShot):
             self.age = min(earlier[name][1] for name in self.sizes)
 
     def _average(self, values: Padded) -> torch.Tensor:
-        # A CUDA graph would repeat the filling for ever.
+        # The first FILL_STEPS send bfloat16, to fill the mean squares. A CUDA graph would repeat
+        # that for ever, so a captured step counts as filled.
         age = MEMORY_STEPS if is_capturing() else self.age
         self.age = min(age + 1, MEMORY_STEPS)
         rows = self.squares.view(-1, BLOCK)
@@ -166,7 +166,7 @@ class Normalised(TwoShot):
             payloads = self.ranks.all_gather(self.operations.encode(values, state, 2))
             self.operations.decode(payloads, 2, values, state)
             return self.operations.extents(payloads)
-        stays_in_node = len(self.ranks.stages) > 1
+        stays_in_node = len(self.ranks.stages) > 1  # that link is fast, so it gets at least 4 bits
         self.states = [state._replace(bits=max(state.bits, 4)) if stays_in_node else state]
         self.states += [state._replace(rows=each) for each in self._of_stages(rows)]
         return super()._average(values)
@@ -217,6 +217,7 @@ class PowerSgd(Codec):
         self.pending: list[torch.Tensor] = []  # the values of `state` after this step
 
     def _mean(self, values: torch.Tensor) -> torch.Tensor:
+        """Collective. One power iteration: P = orthonormal sum(Q M^T), and then Q = mean(P M)."""
         old_q, *residual = self.state
         values = values.float().add_(*residual) if residual else values.float()
         matrices = _batches(values, self.m_shapes)
@@ -252,16 +253,14 @@ class PowerSgd(Codec):
         doubles = all_p.double()
         ps = _batches(doubles, self.p_shapes)
         gram = torch.cat([p.bmm(p.mT) for p in ps])
-        gram.diagonal(dim1=1, dim2=2).mul_(1 + VANISHED**2).add_(
-            torch.finfo(torch.float32).tiny ** 2
-        )
+        floor = torch.finfo(torch.float32).tiny ** 2  # keeps a zero matrix positive definite
+        gram.diagonal(dim1=1, dim2=2).mul_(1 + VANISHED**2).add_(floor)
         inverses = torch.linalg.solve_triangular(
             torch.linalg.cholesky_ex(gram).L, self.identity, upper=False
         )
         results = torch.empty_like(doubles)
-        for inverse, p, result in zip(
-            inverses.split([len(p) for p in ps]), ps, _batches(results, self.p_shapes)
-        ):
+        by_shape = inverses.split([len(p) for p in ps])
+        for inverse, p, result in zip(by_shape, ps, _batches(results, self.p_shapes)):
             torch.bmm(inverse, p, out=result)
         all_p.copy_(results)
 

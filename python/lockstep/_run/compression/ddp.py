@@ -59,6 +59,7 @@ class Hook:
             return self._reduce(bucket)
 
     def _reduce(self, bucket: Any) -> torch.futures.Future[torch.Tensor]:
+        """Collective. Returns the future of a bucket's mean. Compressed ones end with the last."""
         buffer = bucket.buffer()
         planned = self.average.exchange is not None
         compressible = (

@@ -140,9 +140,8 @@ class DeviceExchange:
         """Returns the mean squares of the normalised format, for the next exchange."""
         if self.stream is not None:  # that exchange has another stream
             self.stream.synchronize()
-        return {
-            key: each for part in self.normalised for key, each in part.running_squares().items()
-        }
+        of_parts = (part.running_squares() for part in self.normalised)
+        return {name: each for squares in of_parts for name, each in squares.items()}
 
     def free(self) -> None:
         self.parts, self.normalised = [], []

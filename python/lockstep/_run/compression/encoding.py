@@ -79,7 +79,7 @@ class Operations:
         self.half = HALVES.get(name)
         self.levels = LEVELS.get(name, 0)
         self.code_bytes = BLOCK // 2 if name == "int4" else BLOCK
-        self.row_bytes = 2 * BLOCK if self.half else self.code_bytes + 2
+        self.row_bytes = 2 * BLOCK if self.half else self.code_bytes + 2  # with a bf16 scale
 
     def of_residual(self) -> Operations:
         """Returns the format in which this format's rounding errors are stored."""
@@ -125,6 +125,7 @@ class Operations:
         return payload.view(self.half) if self.half else payload.view(torch.bfloat16)[:, -1:]
 
     def _feed_back(self, blocks: Tensor, divisor: int, residual: Residual | None) -> Tensor:
+        """Returns the payload of (blocks + residual) / `divisor`, and stores the new error."""
         stored = self.of_residual()
         if residual is not None:
             blocks.add_(stored._blocks(residual.rows.index_select(1, residual.source)[:, 0]))
@@ -144,7 +145,7 @@ class Operations:
             return blocks.to(self.half).view(torch.int8)
         scales = torch.linalg.vector_norm(blocks, math.inf, dim=1, keepdim=True).div_(self.levels)
         scales.nan_to_num_(math.inf, math.inf).masked_fill_(scales < SMALLEST_SCALE, 0)
-        scales.view(torch.int32).add_(0xFFFF)
+        scales.view(torch.int32).add_(0xFFFF)  # rounds the upper half, a bfloat16, up
         upper_halves = scales.view(torch.bfloat16)[:, 1:]
         payload = blocks.new_empty(len(blocks), self.row_bytes, dtype=torch.int8)
         self.extents(payload).copy_(upper_halves)

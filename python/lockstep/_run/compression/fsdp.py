@@ -77,6 +77,7 @@ class Replicas:
         self.average.end_step(trained, gradients)
 
     def _send(self, gradients: dict[str, Any]) -> None:
+        """Collective. Averages the local shards in place, with a new exchange if one is needed."""
         shards = {name: each.to_local() for name, each in gradients.items()}
         shards = {name: each for name, each in shards.items() if each.numel()}
         if not shards and self.average.exchange is None:
@@ -140,9 +141,8 @@ def _compress(context: Context, model: torch.nn.Module, passes: BackwardPass) ->
         known = stand_ins[ranks].parameters
         for record in group.records:
             # FSDP names its records at the first pass, unless the model is unsharded then.
-            name = private.fsdp_parameter_name(record) or names.get(
-                id(private.fsdp_parameter(record)), ""
-            )
+            own_name = private.fsdp_parameter_name(record)
+            name = own_name or names.get(id(private.fsdp_parameter(record)), "")
             known[name if name and name not in known else f"{name}#{len(known)}"] = record
         if group.replicas:
             private.replace_fsdp_replicas(layer, stand_ins[ranks])
@@ -154,7 +154,7 @@ def _compress(context: Context, model: torch.nn.Module, passes: BackwardPass) ->
 
 
 class BackwardPass:
-    """Follows FSDP's backward pass for the stand-ins, which see only their own collectives."""
+    """Follows FSDP's backward pass for the *stand-ins*, which are Replicas and ReduceScatter."""
 
     def __init__(self) -> None:
         self.streams: dict[StepClock, Any] = {}  # the compute stream of each clock in this pass

@@ -28,6 +28,7 @@ def _call(function: str, values: Tensor, *arguments: Any) -> None:
 
 
 def _run(function: str, values: Tensor, words: Tensor, scales: Tensor, squares: Squares) -> None:
+    """Calls a loop of the library on a payload. Without mean squares, all of them are 1."""
     rows = words.new_full(values.shape, UNIT_SCALE) if squares.rows is None else squares.rows
     blocks = Blocks(scales.data_ptr(), words.data_ptr(), words.shape[1] // SIDE, rows.data_ptr())
     _call(function, values, byref(blocks))

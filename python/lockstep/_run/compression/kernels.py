@@ -31,7 +31,7 @@ OPTIONS = ("-std=c++17", "-default-device", "-fmad=false")  # PyTorch rounds eac
 # These mirror Element, kMostPieces and Job in SOURCE.
 ELEMENTS = {torch.float32: 0, torch.float16: 1, torch.bfloat16: 2}
 MOST_PIECES = 128
-JOB_BYTES = 8 * (16 + 3 * MOST_PIECES)
+JOB_BYTES = 8 * (16 + 3 * MOST_PIECES)  # 16 fields of 8 bytes, and 3 for each piece
 THREADS = 256  # per thread block
 
 
@@ -140,6 +140,7 @@ class Kernels(Operations):
     def _encode(
         self, blocks: int, divisor: int, state: State, rows: Tensor | None, inputs: list[int]
     ) -> Tensor:
+        # A block of 256 values has 32 bytes for each bit of its codes, and 2 for its scale.
         row_bytes = 32 * state.bits + 2 if isinstance(state, Squares) else self.row_bytes
         payload = torch.empty(blocks, row_bytes, dtype=torch.int8, device=self.device)
         self._launch("encode", blocks, [payload.data_ptr(), divisor], state, rows, inputs)
@@ -155,23 +156,14 @@ class Kernels(Operations):
         inputs: list[int],
     ) -> None:
         """Enqueues a kernel. `inputs` are the fields of Job from `copies` on, or fewer."""
-        address, bits = (0, 0) if rows is None else (rows.data_ptr(), rows.shape[1] // 32)
+        address, bits = (0, 0) if rows is None else (rows.data_ptr(), rows.shape[1] * 8 // BLOCK)
         residual = [each.data_ptr() for each in state] if isinstance(state, Residual) else [0] * 3
         squares = [0] * 4
         if isinstance(state, Squares):
             name, kept = f"{name}_normalised", 0 if state.rows is None else state.rows.data_ptr()
             squares = [kept, state.bits, bits, state.age]
-        fields = [
-            blocks,
-            self.levels,
-            self.rotates,
-            *squares,
-            *outputs,
-            *residual,
-            address,
-            *inputs,
-        ]
-        job = array.array("q", fields).tobytes()
+        header = [blocks, self.levels, self.rotates, *squares]
+        job = array.array("q", [*header, *outputs, *residual, address, *inputs]).tobytes()
         arguments = (ctypes.c_char_p * 1)(job.ljust(JOB_BYTES, b"\0"))
         stream = ctypes.c_void_p(torch.cuda.current_stream(self.device).cuda_stream)
         shape = math.ceil(blocks * SIDE / THREADS), 1, 1, THREADS, 1, 1
@@ -179,7 +171,8 @@ class Kernels(Operations):
 
 
 def _sample_results(operations: Operations, device: torch.device) -> Tensor:
-    """Returns the bytes of all results for a sample of small integers, whose sums are exact."""
+    """Returns the bytes of all results for a self-test. Its values are small integers, whose sums
+    are exact. Both tensors end within a block, so that it also tests the padding."""
     results = []
     for dtype in ELEMENTS:
         sample = (torch.arange(1400, device="cpu") ** 2 % 199 - 99).to(device, dtype)

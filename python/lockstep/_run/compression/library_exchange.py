@@ -51,6 +51,7 @@ class LibraryExchange:
         self.sent = 0  # buckets of this step
 
     def send(self, gradients: Mapping[str, torch.Tensor], complete: bool) -> None:
+        """Collective. Starts the ready buckets. If `complete`, it also writes all the averages."""
         device = self.exchange.channel.device  # the CPU, unless the exchange runs on the GPU
         if complete:
             with exclusively(device):

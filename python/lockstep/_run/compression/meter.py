@@ -21,7 +21,7 @@ class Meter:
     def __init__(self, context: Context, ranks: Ranks, source: str, scatters: bool) -> None:
         """`source` names the bytes in the ledger. It is empty if the owner enters them itself."""
         self.context, self.ranks, self.source, self.scatters = context, ranks, source, scatters
-        self.is_within_node = ranks.nodes == 1 < len(set(context.nodes()))
+        self.is_within_node = ranks.nodes == 1 < len(set(context.nodes()))  # of several
         self.reported = 0.0  # the share of the bytes in the log
         self.exact_bytes = 0
         self.follow(None)

@@ -20,7 +20,7 @@ from .rotation import SIDE, random_bits, rotate, rotation
 MEMORY_STEPS, FILL_BITS = 50, 16
 LEAST_SQUARE, LEAST_EXTENT, NUDGE = 0x2180, 1e-30, 2**-12
 UNIT_SCALE, INFINITE_SCALE, PLAIN_BLOCK = 0x3F80, 0x7F80, -0x8000
-LEVELS_PER_UNIT = {2: 16.4, 4: 48.7, 8: 530.0}
+LEVELS_PER_UNIT = {2: 16.4, 4: 48.7, 8: 530.0}  # by bits; optimal for normal values (Max 1960)
 
 
 class Squares(NamedTuple):
@@ -39,7 +39,7 @@ class Squares(NamedTuple):
 
 def _upper_halves(values: Tensor) -> Tensor:
     """Returns the bits of the nearest bfloat16 values."""
-    return ((values.view(torch.int32) + 0x8000) >> 16).short()
+    return ((values.view(torch.int32) + 0x8000) >> 16).short()  # adds half of the last kept bit
 
 
 def _shrunk(blocks: Tensor) -> tuple[Tensor, Tensor, Tensor]:
@@ -52,12 +52,13 @@ def _shrunk(blocks: Tensor) -> tuple[Tensor, Tensor, Tensor]:
 def _total(blocks: Tensor) -> Tensor:
     """Returns the sum of each block: down the columns, and then across them."""
     sums: Tensor = functools.reduce(torch.add, blocks.split(SIDE, 1))
-    for _ in range(4):
+    for _ in range(4):  # halves the 16 columns down to one
         sums = torch.add(*sums.chunk(2, 1))
     return sums
 
 
 def _shifts(bits: int, device: torch.device) -> Tensor:
+    """Returns the bit position of each code in a 16-bit word, as a column."""
     return torch.arange(0, 16, bits, dtype=torch.int16, device=device)[:, None]
 
 
@@ -65,13 +66,14 @@ def _plain(blocks: Tensor, extents: Tensor, is_usable: Tensor, bits: int) -> tup
     """Returns the levels and the scales of blocks that are neither divided nor rotated."""
     top = 2 ** (bits - 1) - 1
     steps = extents / torch.full_like(extents, top)  # a GPU would multiply by 1 / top
-    scales = ((steps.view(torch.int32) + 0xFFFF) >> 16).short()
+    scales = ((steps.view(torch.int32) + 0xFFFF) >> 16).short()  # bfloat16, rounded up
     if bits == FILL_BITS:
         scales.fill_(UNIT_SCALE)
     scales = scales.where(is_usable, (~extents.isfinite()).short() * INFINITE_SCALE)
     scaled = blocks * scales.view(torch.bfloat16).float().reciprocal().where(is_usable, 0)
     if bits == FILL_BITS:
         return _upper_halves(scaled), scales | PLAIN_BLOCK
+    # Stochastic rounding: 24 bits of a hash of each value are uniform noise in [0, 1).
     noise = (random_bits(scaled.view(torch.int32)) >> 8 & 0xFFFFFF).float().mul_(2**-24)
     codes = noise.add_(scaled.abs()).clamp_(max=top).floor_().copysign_(scaled)
     return codes.short() + top, scales | PLAIN_BLOCK
@@ -89,7 +91,7 @@ def _rotated(values: Tensor, extents: Tensor, squares: Squares) -> tuple[Tensor,
     roots = ((total.view(torch.int32) >> 1) + 0x1FC00000).view(torch.float32)  # rough_root()
     inverses = torch.full_like(roots, LEVELS_PER_UNIT[bits]) / roots
     levels = (rotated * inverses + 2 ** (bits - 1)).clamp_(0, 2**bits - 1).short()
-    products = _total(rotated * (2 * levels + 1 - 2**bits))
+    products = _total(rotated * (2 * levels + 1 - 2**bits))  # the codes are odd: -3, -1, 1, 3
     return levels, _upper_halves(total / products * extents), fits
 
 

@@ -30,6 +30,7 @@ class OwnCodec(Codec):
         self.pending = self.empty  # the residual after this step
 
     def key(self) -> str:
+        """Returns a text that must match for a stored state to be loaded into this codec."""
         return str((self.compressor.name, len(self.state), self.ranks.size, self.shapes))
 
     def _views(self, flat: torch.Tensor) -> dict[str, torch.Tensor]:
@@ -54,6 +55,7 @@ class OwnCodec(Codec):
             return 0
 
     def _average(self, values: Padded) -> torch.Tensor:
+        """Collective. Encodes gradient plus residual, all-gathers that, and decodes the mean."""
         self.pending = values.flat().float()
         for residual in self.state:
             self.pending += residual

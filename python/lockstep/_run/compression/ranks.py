@@ -107,9 +107,8 @@ class Ranks:
             return rows
         self._count((self.size - 1) * rows.nbytes, 0)
         gathered = rows.new_empty(self.size * len(rows), rows.shape[1])
-        self._run(
-            getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor, gathered, rows
-        )
+        all_gather = getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor
+        self._run(all_gather, gathered, rows)
         return gathered
 
     def _exchange(

@@ -135,6 +135,7 @@ class ReduceScatter:
                 average.ranks.reduce_scatter(output_tensor, input_tensor, op)
 
     def _reduce(self, records: list[Any], output: Tensor, whole: Tensor, op: Any) -> None:
+        """Collective. Cuts FSDP's flat tensors by parameter, and reduce-scatters the columns."""
         ranks, audit = self.average.ranks, self.average.audit
         names = [self.names[id(each)] for each in records]
         sizes, shard_sizes = zip(*map(private.fsdp_sizes, records))
@@ -157,8 +158,7 @@ class ReduceScatter:
             torch.cuda.current_stream(self.stream.device).wait_stream(self.stream)
         if self.pending:
             self.pending = False
-            parameters = {
-                name: private.fsdp_parameter(each) for name, each in self.parameters.items()
-            }
+            records = self.parameters.items()
+            parameters = {name: private.fsdp_parameter(each) for name, each in records}
             trained = {name: each for name, each in parameters.items() if each.requires_grad}
             self.average.end_step(trained, {})

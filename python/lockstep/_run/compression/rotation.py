@@ -17,7 +17,8 @@ SIGN_KEY = 0x5BD1E995  # that of with_random_sign() in comm/compress/codes.h
 
 
 def random_bits(keys: Tensor) -> Tensor:
-    """Returns random_bits() of comm/compress/codes.h for each place of a block, with int32 keys."""
+    """Returns a hash of the key for each place of a block: random_bits() of comm/compress/codes.h,
+    with its multipliers. In int32, subtracting 2**32 and the masks imitate unsigned arithmetic."""
     places = torch.arange(BLOCK, dtype=torch.int32, device=keys.device)
     bits = places * (0x9E3779B9 - 2**32) ^ keys
     bits = (bits ^ bits >> 16 & 0xFFFF) * 0x7FEB352D
@@ -37,6 +38,7 @@ def _signs_and_shifts(device: torch.device) -> tuple[Tensor, Tensor]:
 
 
 def _transform_columns(blocks: Tensor) -> Tensor:
+    """Returns the unscaled Walsh-Hadamard transform of the 16 rows, in four butterfly stages."""
     for half in 1, 2, 4, 8:
         upper, lower = blocks.reshape(-1, 2, half * SIDE).unbind(1)
         blocks = torch.stack([upper + lower, upper - lower], 1)

@@ -86,6 +86,7 @@ class Stored(Observer):
         return self.choices.get(key, ""), self.choices.get(f"limits of {key}", {})
 
     def keep_choice(self, key: str, name: str, limits: dict[str, str]) -> None:
+        """Rank 0 writes an exchange's level of `auto` and its tensors' limits, if they are new."""
         changed = {key: name, f"limits of {key}": dict(limits)}
         if self.directory.rank == 0 and not changed.items() <= self.choices.items():
             self.choices.update(changed)
@@ -93,6 +94,7 @@ class Stored(Observer):
                 write_json(self.choices_path, self.choices)
 
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
+        """At the first step, loads the stored states if the weights are those of the stop."""
         if self.optimizer is not None or not self.is_own:
             return
         self.optimizer = optimizer

@@ -76,17 +76,19 @@ class Agent:
         self.close_rendezvous: Callable[[], object] = lambda: None
 
     def _facts(self) -> dict[str, Any]:
+        """Returns the JSON lines that the ranks have left in the agent's file, merged."""
         lines = self.file.read_text().splitlines() if self.file.exists() else []
         return {key: value for line in lines for key, value in json.loads(line).items()}
 
     def run(self) -> NoReturn:
+        """Runs this host's ranks once, and then restarts this process or exits with their code."""
         if self.earlier.get("run") and not self.options.run_directory:
             self.command.insert(2, f"--run-dir={self.earlier['run']}")
         threading.Thread(target=self._forward_signals, daemon=True).start()
         code = self._run_torchrun() if self.torchrun else self._run_rank()
         if code < 0:
             _print(f"a rank on {socket.gethostname()} was killed by {signal.Signals(-code).name}")
-            code = 128 - code
+            code = 128 - code  # as a shell reports a signal
         if not self.was_signalled and self._have_hosts_changed(code):
             _print("the hosts have changed; repeating the rendezvous")
             self._restart(self.restarts)

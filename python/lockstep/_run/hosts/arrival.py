@@ -83,7 +83,7 @@ class Patience:
         if self.warns and waited_s > WARN_AFTER_S:
             self.warns = False
             sys.stderr.write(f"lockstep: warning: {missing} so far\n  hint: {hint}\n")
-        time.sleep(min(0.01 + waited_s / 20, 1))
+        time.sleep(min(0.01 + waited_s / 20, 1))  # backs off to 5 % of the wait so far
 
     def connect(self, address: str, port: int) -> tuple[Any, tuple[str, str]]:
         """Returns a client of the store once it answers, and the result of reach()."""
@@ -171,7 +171,7 @@ class Arrival:
         ]
 
     def _exchange(self, store: Any, card: dict[str, Any], patience: Patience) -> tuple[str, Any]:
-        """Returns the ID of the launch, and all cards."""
+        """Collective. Publishes this rank's card, and returns the launch's ID and all cards."""
         if self.rank == 0:
             card["is_reused"] = peek(store, "launch") is not None
             store.set("launch", json.dumps(card["id"]))

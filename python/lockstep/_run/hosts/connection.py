@@ -41,7 +41,8 @@ class Hosts:
         job.hosts = self
 
     def _connect(self, options: Options) -> None:
-        """Collective. Gloo waits in silence, so another thread does that."""
+        """Collective. Creates the Lifeline and the Carrier on another thread, because Gloo waits in
+        silence. This one names the hosts without a connection if that takes too long."""
         arrival, before = self.arrival, sockets.descriptors()
         # All of Lockstep's groups share one device, and so one port and one thread.
         interface = os.environ.get("GLOO_SOCKET_IFNAME", "").partition(",")[0]
@@ -66,10 +67,8 @@ class Hosts:
             ends = {host: card["ends"][0] for host, card in zip(arrival.hosts, arrival.cards)}
             del ends[arrival.hosts[arrival.rank]]
             missing = ", ".join(f"{k} ({v})" for k, v in ends.items() if v not in reached)
-            problem = (
-                f"rank {arrival.rank} at {own} has not connected with {missing or 'all ranks'}"
-            )
-            patience.pause(problem, HINT)
+            others = missing or "all ranks"
+            patience.pause(f"rank {arrival.rank} at {own} has not connected with {others}", HINT)
         self.carrier = connected.result()
 
     def tell_agent(self, **facts: object) -> None:

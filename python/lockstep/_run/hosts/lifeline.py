@@ -31,7 +31,7 @@ NOTICE_BYTES = 1 << 15
 TEXT_LENGTH = 800  # of each text in a notice
 SEND_WITHIN = timedelta(seconds=2)
 LET_SCRIPT_CLEAN_UP_S = 0.5
-PROBES = 5
+PROBES = 5  # keepalive probes, and looks at the link, within WARN_AFTER_S
 SILENT_FOR_S = 900  # about as long as Linux retransmits, which also limits a pause under torchrun
 WARN_AFTER_S = 15
 Outcome = dict[str, Any]  # fields of outcome.json
@@ -116,6 +116,7 @@ class Lifeline:
                 self.gloo.send([tensor], self.next, 0).wait(SEND_WITHIN)
 
     def _listen(self) -> None:
+        """Waits for the previous rank's notice or loss. Only an empty notice lets this rank run."""
         text = bytearray(NOTICE_BYTES)
         try:
             tensor = torch.frombuffer(text, dtype=torch.uint8)
@@ -127,6 +128,7 @@ class Lifeline:
             self._end(notice)
 
     def _end(self, notice: Outcome) -> None:
+        """Passes the notice on, reports it, and ends this process with its exit code."""
         self._send(notice)
         try:
             if "reason" in notice:

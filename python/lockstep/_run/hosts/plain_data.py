@@ -37,6 +37,7 @@ class Pickler(pickle.Pickler):
 
 class Unpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
+        """Returns Lockstep's record types, paths, dtypes and ALLOWED, and rejects all else."""
         found: Any = getattr(sys.modules.get(module), name, None)
         is_class = isinstance(found, type)
         if is_class and module.startswith("lockstep."):
