@@ -104,6 +104,7 @@ constexpr const char* kAgentVariable = "LOCKSTEP_AGENT";
 /// The role of this process in a job whose ranks meet through PyTorch's store instead of MPI.
 enum class StoreRole : std::uint8_t { none, agent, rank };
 
+/// An agent starts this host's ranks, and restarts them. A job with several hosts or with restarts needs one.
 StoreRole store_role(const cxxopts::ParseResult& words, const launch::RunArguments& given,
                      bool starts_ranks) {
   if (environment_variable(kAgentVariable) != nullptr) {

@@ -55,6 +55,7 @@ std::string standing_text(const Candidate& candidate) {
   return kTexts.at(candidate.standing);
 }
 
+/// Returns " in 2 of 3" if only some seeds have reached the target, and else "".
 std::string seeds_text(const Candidate& each) {
   if (each.reached == 0 || each.reached == each.pairs) return "";
   return fmt::format(" in {} of {}", each.reached, each.pairs);

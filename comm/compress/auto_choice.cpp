@@ -27,6 +27,7 @@ constexpr double kLatenciesPerPart = 8, kMostParts = 1 << 20;
 constexpr double kShortProbeShare = 0.25, kMostProbeGrowth = 16;
 constexpr double kEpsilon = 1e-9;  ///< keeps divisors positive
 
+/// Returns the median of value() over the `last` steps.
 template <class Value>
 double median_of(const std::deque<StepTime>& steps, std::int64_t last, Value value) {
   std::vector<double> values(static_cast<std::size_t>(std::min(last, std::ssize(steps))));
@@ -39,6 +40,7 @@ double median_of(const std::deque<StepTime>& steps, std::int64_t last, Value val
 double probe_s(const LinkProbe& last, double step_s) {
   return std::max({kMargin * step_s, kShortestProbe_s, 2 * last.latency_s});
 }
+/// Returns the time that all uncompressed gradients would take at the probe's bandwidth.
 double probed_transfer_s(const LinkProbe& probe) {
   return std::max(probe.bulk_s - probe.latency_s, kEpsilon) / probe.share;
 }
@@ -162,6 +164,8 @@ int AutoChoice::parts(const LevelCost& level) const {
   return static_cast<int>(std::clamp(busy_s / (kLatenciesPerPart * probe_.latency_s), 1.0, kMostParts));
 }
 
+/// First it evaluates a finished trial, then it moves if a new probe confirms that, and else it may request a
+/// probe. A rest ends early if the steps have become twice as long.
 AutoDecision AutoChoice::decide(const std::vector<LevelCost>& levels) {
   if (level_ >= levels.size()) {
     trial_.reset();
@@ -198,6 +202,7 @@ AutoDecision AutoChoice::decide(const std::vector<LevelCost>& levels) {
   return decision;
 }
 
+/// Returns the log's sentence on the current level, with the waits before and after the last move.
 std::string AutoChoice::selection() const {
   const std::string start = fmt::format("compress.name=auto selects {}", kAutoLevels.at(level_));
   if (at_level_ == 0) return before_.empty() ? "" : start + ": the wait per step was " + before_ + reason_;

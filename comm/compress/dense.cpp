@@ -144,6 +144,7 @@ std::unique_ptr<Compressor> make_dense(const Options& options, const CompressorC
   return make_planned_dense(context, spec, feedback, is_plain(spec, feedback));
 }
 
+/// If only the default has selected the normalised format, a stored state with residuals continues with them.
 template <CodecKind Kind>
 std::unique_ptr<Compressor> make_integers(const Options& options, const CompressorContext& context) {
   const auto dense = std::bind_front(make_dense<integer_spec<Kind>>, options);

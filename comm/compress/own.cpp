@@ -125,6 +125,7 @@ class Own final : public Compressor {
     if (!states.empty()) ask("load", {{"states", states}});
   }
 
+  /// Names the stored state by the class and its arguments, without the file, so that the file may move.
   [[nodiscard]] std::string scope() const {
     return "class " + class_.substr(class_.find(':', class_.rfind(".py:")) + 1);
   }

@@ -35,6 +35,7 @@ class CarriedTransport final : public HostTransport {
   }
 
  private:
+  /// Copies the messages to this rank itself, and passes all others to the caller's Carry in one batch.
   void move(std::span<const Send> sends, std::span<const Recv> receives,
             const Operation& operation) override {
     std::vector<CarriedMessage> messages;
@@ -66,7 +67,7 @@ class CarriedTransport final : public HostTransport {
   void publish(const Position& /*position*/) override {}
 
   CarriedRanks& ranks_;
-  int id_;
+  int id_;  ///< the upper 16 of a tag's 31 bits
 };
 
 class CarriedWorld final : public World {

@@ -74,6 +74,7 @@ bool is_virtual_interface(const std::string& name) {
       driver.driver);
 }
 
+/// Returns the interfaces to exclude, as the header defines them, or none if the daemon's own is unknown.
 std::set<std::string> unreachable_interfaces() {
   constexpr in_addr_t kLinkLocal = 0xa9fe;  // 169.254.0.0/16, as of a management controller
   const std::set<in_addr_t> proven = addresses_of_daemon();

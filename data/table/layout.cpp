@@ -46,7 +46,7 @@ bool holds_all(const Row& row, const std::vector<std::string>& wanted) {
   return std::ranges::all_of(wanted, [&](const std::string& name) { return index.find(name) < row.size(); });
 }
 
-/// A column's name in the forms of ColumnIndex.
+/// A name as it is, without invisible characters, and also in lower case without a leading '#'.
 std::array<std::string, 3> name_forms(const std::string& name) {
   const std::string visible = visible_form(name);
   return {name, visible, to_lower_ascii(visible).erase(0, visible.find_first_not_of("# "))};

@@ -84,6 +84,7 @@ void read_piece(const SourceFile& source, const FilePiece& piece, std::byte* int
 /// A part on its way: its bytes, filled up to whole words with zeros, and then their hash.
 class Parcel {
  public:
+  /// Reads the part's pieces with up to kPieceReaders threads, and appends the hash.
   void pack(const std::vector<SourceFile>& sources, const FilePart& part) {
     zero_tail(part);
     const auto read_from = [&](std::size_t first) {

@@ -115,6 +115,7 @@ void assign_readers(Holdings& all) {
     }
 }
 
+/// Returns those of this rank's `paths` that assign_readers() has given to its host, as a setting's value.
 YamlValue files_to_read(const Holdings& all, const Texts& paths) {
   YamlValue read{YamlForm::list, {}};
   for (const std::string& path : paths) {
@@ -126,6 +127,7 @@ YamlValue files_to_read(const Holdings& all, const Texts& paths) {
   return read;
 }
 
+/// Returns this rank's place among the hosts, with a gather that yields the text of each host's first rank.
 data::Hosts hosts_of(const Holdings& all, comm::Control& control) {
   const std::vector<int>& ranks = all.ranks[all.own];
   const auto index = static_cast<int>(std::ranges::find(ranks, control.rank()) - ranks.begin());

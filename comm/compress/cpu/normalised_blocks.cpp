@@ -31,7 +31,7 @@ struct ColumnSums {
   }
 };
 
-/// y = factor * x / units.
+/// y = factor * x / units, where a unit is the root of a running mean square. Returns the sums for fit().
 template <int kLanes>
 LOCKSTEP_INLINE BlockSums normalise_block(const float* x, float factor, const NormalisedBlocks& block,
                                           float* y) {
@@ -182,6 +182,7 @@ void for_padded_tiles(const float* values, std::int64_t count, const Visit& visi
   });
 }
 
+/// Decodes straight into `out` if it replaces whole blocks, and otherwise through a buffer.
 LOCKSTEP_HOT_LOOP void decode_tiles(NormalisedBlocks blocks, float* out, std::int64_t count,
                                     Codec::Into into) {
   alignas(64) float values[kTile];

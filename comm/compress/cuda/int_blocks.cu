@@ -117,7 +117,7 @@ void cuda_decode_normalised(NormalisedBlocks blocks, FlatSpan out, Codec::Into i
 }
 
 void cuda_update_squares(FlatSpan sums, std::uint16_t* squares, std::int32_t age, Stream& stream) {
-  // The payload is not used, and only must not be null.
+  // The payload is not used, so `squares` and 2 bits only fill its fields with valid values.
   each_normalised(sums, true, {squares, squares, 2, squares}, stream,
                   [=] __device__(const Seat& seat, bool mine, NormalisedBlocks, Column& x, Squares& old) {
                     update_column(x, old, age, mine ? squares + seat.first : nullptr);

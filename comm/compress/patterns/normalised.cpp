@@ -15,6 +15,7 @@ namespace {
 
 constexpr std::int64_t kNormalisedBlock = normalised_shape(4).block;
 
+/// Returns this rank's steps of an all-reduce with `bits` per value. Sums within a node get at least four.
 CodedPlan normalised_plan(const CompressorContext& context, int bits) {
   const BlockShape shape = normalised_shape(bits);
   const PayloadLayout layout{shape.block, shape.block_bytes, true, normalised_shape(4).block_bytes};
@@ -50,6 +51,7 @@ class Normalised final : public Compressor {
   using Kind = CodedStep::Kind;
 
   [[nodiscard]] const std::string& first_name() const { return group().pieces.front().slot->name; }
+  /// Returns how many exchanges before `step` have updated the mean squares, up to kMemorySteps.
   [[nodiscard]] std::int32_t age_in(std::int64_t step) const {
     const std::int64_t age = restarts_ ? 0 : step - first_step_.value_or(exact_steps());
     return static_cast<std::int32_t>(std::clamp<std::int64_t>(age, 0, kMemorySteps));
@@ -83,6 +85,7 @@ class Normalised final : public Compressor {
     kernels().update_squares(turn.mean, squares(), age_in(turn.numbers.step), turn.stream);
   }
 
+  /// Enqueues one step of the plan. It works on this rank's own values, or else on the sums in `turn.mean`.
   void run(const CodedStep& step, const Turn& turn) {
     const bool is_own = step.kind == Kind::add || step.kind == Kind::encode_own;
     const FlatSpan values = (is_own ? turn.values : turn.mean).part(step.values.first, step.values.count);
@@ -122,7 +125,7 @@ class Normalised final : public Compressor {
     return true;
   }
 
-  /// Also packs into `own` what these steps do not send.
+  /// Encodes the payloads of these steps from the gradients, and packs the unsent ranges into `own`.
   void encode_first(std::span<const CodedStep> steps, const GroupTiles& tiles, float* own) const {
     alignas(64) float values[kTileValues];
     std::vector<Range> sent{{group().count, 0}};
@@ -143,6 +146,7 @@ class Normalised final : public Compressor {
     }
   }
 
+  /// Decodes the final sums into the gradients, and updates their mean squares while a tile is in the cache.
   void finish(const CodedStep& step, const GroupTiles& tiles, std::int32_t age) const {
     alignas(64) float packed[kTileValues];
     auto* const committed = static_cast<std::uint16_t*>(squares_.committed().data);
@@ -157,6 +161,7 @@ class Normalised final : public Compressor {
     });
   }
 
+  /// Stores the mean squares as floats by parameter, and the step at which their filling began.
   void save_more(StateWriter& writer) const override {
     if (restarts_) return;
     std::vector<std::uint16_t> stored(2 * static_cast<std::size_t>(squares_.current().count));
@@ -173,6 +178,7 @@ class Normalised final : public Compressor {
     if (restarts_) load_more(reader);
   }
 
+  /// Restores what save_more() has stored. If a parameter is missing, the filling starts again.
   void load_more(const StateReader& reader) override {
     const auto is_stored = [&](const Piece& piece) { return reader.scope("squares").has(piece.slot->name); };
     restarts_ =
