@@ -96,9 +96,11 @@ function(lockstep_embed_scripts header namespace)
   include_directories(${CMAKE_CURRENT_BINARY_DIR})
 endfunction()
 
-# Allows fused multiply-add in a source whose time goes into long dot products. All CPUs with wide vectors round these alike.
+# Allows fused multiply-add in a source whose time goes into long dot products. All CPUs with wide vectors round these alike,
+# unless g++ follows its default of not fusing some accumulations with AVX2, which it fuses with AVX-512.
 function(lockstep_allow_fma source)
-  set_source_files_properties(${source} PROPERTIES COMPILE_OPTIONS -ffp-contract=fast SKIP_PRECOMPILE_HEADERS ON)
+  set(options -ffp-contract=fast $<$<CXX_COMPILER_ID:GNU>:--param=avoid-fma-max-bits=0>)
+  set_source_files_properties(${source} PROPERTIES COMPILE_OPTIONS "${options}" SKIP_PRECOMPILE_HEADERS ON)
 endfunction()
 
 # Marks the sources that list the available devices. They are compiled separately, so that all others are identical with and without
