@@ -82,11 +82,14 @@ class Release(unittest.TestCase):
             float(got), float(expected), delta=TOLERANCE * max(1, abs(float(expected)))
         )
 
-    def same_arithmetic(self) -> bool:
-        """Whether this build on this CPU must reproduce the release's bits."""
+    def same_arithmetic(self, run: str) -> bool:
+        """Whether this build on this CPU must reproduce the release's bits in this run."""
         now = build_details(self.lockstep("--version"))
         then = build_details((self.stored / "version.txt").read_text())
-        same_libraries = all(now[key] == then[key] for key in ("MPI", "oneDNN", "compiler"))
+        # In the convolutions' sums of two products, the compiler chooses which one it fuses.
+        has_convolutions = "name: cnn" in (self.work / run / "config.yaml").read_text()
+        keys = ["MPI", "oneDNN", "compiler"] if has_convolutions else ["MPI", "oneDNN"]
+        same_libraries = all(now[key] == then[key] for key in keys)
         return (
             arguments.build_type == "Release"
             and same_libraries
@@ -94,7 +97,7 @@ class Release(unittest.TestCase):
         )
 
     def assert_hash(self, got: str, expected: str, run: str) -> None:
-        exact = self.same_arithmetic()
+        exact = self.same_arithmetic(run)
         print(
             f"{self.commit} {run}: comparing "
             f"{'the hash and the losses' if exact else 'only the losses'}"
@@ -324,7 +327,7 @@ class Controls(Release):
         self.assertRaisesRegex(AssertionError, "!= 1.385", self.check_run, "sgd")
 
     def test_wrong_hash(self) -> None:
-        if not self.same_arithmetic():
+        if not self.same_arithmetic("sgd"):
             self.skipTest("hashes are not compared with this build or CPU")
         self.replace("expected.txt", self.expected("sgd")[0], "0123456789abcdef")
         self.assertRaisesRegex(AssertionError, "hash differs", self.check_run, "sgd")
