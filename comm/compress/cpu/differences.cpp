@@ -3,7 +3,9 @@
 #include <algorithm>
 #include <bit>
 #include <cstring>
+#include <type_traits>
 
+#include "comm/compress/cpu/packing.h"
 #include "core/cpu_dispatch.h"
 
 namespace lockstep::comm {
@@ -24,34 +26,36 @@ LOCKSTEP_INLINE void write_at(T value, std::byte* to, std::size_t index = 0) {
 }
 
 /// Returns a bit for each of 64 bytes that are 0 or 1.
-LOCKSTEP_INLINE std::uint64_t bits_of(const std::uint8_t* flags) {
+LOCKSTEP_INLINE std::uint64_t bits_of(const void* flags) {
   std::uint64_t bits = 0;
   for (std::size_t i = 0; i < 8; ++i)
     bits |= read_as<std::uint64_t>(flags, i) * 0x0102040810204080 >> 56 << 8 * i;
   return bits;
 }
 
-/// Calls `visit` with the index and the length in bytes of each delta that is not its own code. They are few,
-/// so it finds them 64 at a time. `flags` is scratch space.
-template <class Visit>
-LOCKSTEP_INLINE void for_each_long(const std::uint8_t* codes, std::size_t count, std::uint8_t* flags,
-                                   Visit visit) {
-  for (std::size_t i = 0; i < count; ++i) flags[i] = codes[i] >= kDirect;
-  std::memset(flags + count, 0, kGroupWords);
-  for (std::size_t first = 0; first < count; first += kGroupWords) {
-    for (std::uint64_t mask = bits_of(flags + first); mask != 0; mask &= mask - 1) {
-      const std::size_t index = first + static_cast<std::size_t>(std::countr_zero(mask));
-      visit(index, codes[index] - kDirect + 1);
-    }
-  }
+/// Loads a group's place in the next tile into the cache, while this tile keeps the core busy.
+template <class Word>
+LOCKSTEP_INLINE void prefetch_next(const std::byte* group) {
+  for (std::size_t line = 0; line < sizeof(Word) * kGroupWords; line += 64)
+    __builtin_prefetch(group + sizeof(Word) * kTileWords + line, /*rw=*/0, /*locality=*/2);
+}
+
+/// Returns a word with a 1 in each byte that the delta with this code stores after the codes.
+template <class Word>
+LOCKSTEP_INLINE Word stored_bytes(Word code) {
+  using Signed = std::make_signed_t<Word>;  // AVX2 compares only those
+  Word flags = 0;
+  for (std::size_t i = 0; i < sizeof(Word); ++i)
+    flags |= static_cast<Word>(Signed(code) >= Signed(kDirect + i) ? 1U << 8 * i : 0);
+  return flags;
 }
 
 /// Writes the code of a tile of `count` words, and returns its end.
 template <class Word>
 LOCKSTEP_HOT_LOOP std::byte* encode_words(const std::byte* now, const std::byte* old, std::size_t count,
                                           std::byte* out) {
-  alignas(64) Word all[kTileWords], deltas[kTileWords];
-  alignas(64) std::uint8_t flags[kTileWords + kGroupWords], codes[kTileWords + 1];
+  alignas(64) Word all[kTileWords + kGroupWords], deltas[kTileWords + kGroupWords];
+  alignas(64) std::uint8_t flags[kTileWords], codes[kTileWords + 1];
   for (std::size_t i = 0; i < count; ++i) {
     const auto change = static_cast<Word>(read_as<Word>(now, i) - read_as<Word>(old, i));
     all[i] = static_cast<Word>(change << 1 ^ -(change >> (8 * sizeof(Word) - 1)));
@@ -60,37 +64,42 @@ LOCKSTEP_HOT_LOOP std::byte* encode_words(const std::byte* now, const std::byte*
   std::uint64_t groups = 0;
   std::size_t masks = 0, changed = 0;
   for (std::size_t first = 0; first < count; first += kGroupWords) {
-    std::uint64_t mask = bits_of(flags + first);
+    prefetch_next<Word>(now + sizeof(Word) * first);
+    prefetch_next<Word>(old + sizeof(Word) * first);
+    const std::uint64_t mask = bits_of(flags + first);
     if (mask == 0) continue;
     groups |= std::uint64_t{1} << first / kGroupWords;
     write_at(mask, out, ++masks);
-    for (; mask != 0; mask &= mask - 1) deltas[changed++] = (all + first)[std::countr_zero(mask)];
+    Packing<Word>::pack(all + first, mask, deltas + changed);
+    changed += static_cast<std::size_t>(std::popcount(mask));
   }
   write_at(groups, out);
   out += sizeof groups * (1 + masks);
+  Word* const stored = all;  // which is no longer needed
   for (std::size_t i = 0; i < changed; ++i) {
-    const std::uint32_t delta = deltas[i], longer = (delta > 0xFF) + (delta > 0xFFFF) + (delta > 0xFFFFFF);
-    codes[i] = static_cast<std::uint8_t>(delta > kDirect ? kDirect + longer : delta - 1);
+    Word code = std::min<Word>(deltas[i] - 1, kDirect);
+    for (std::size_t byte = 1; byte < sizeof(Word); ++byte) code += std::min<Word>(deltas[i] >> 8 * byte, 1);
+    codes[i] = static_cast<std::uint8_t>(code);
+    stored[i] = stored_bytes(code);
   }
   codes[changed] = 0;
+  std::fill_n(stored + changed, kGroupWords, 0);
   const std::size_t pairs = (changed + 1) / 2;
   for (std::size_t i = 0; i < pairs; ++i)
     out[i] = static_cast<std::byte>(codes[2 * i] | codes[2 * i + 1] << 4);
   out += pairs;
-  for_each_long(codes, changed, flags, [&](std::size_t index, std::uint32_t length) {
-    write_at(deltas[index], out);
-    out += length;
-  });
+  for (std::size_t i = 0; i < changed; i += 64 / sizeof(Word))
+    out = Packing<std::uint8_t>::pack(deltas + i, bits_of(stored + i), out);
   return out;
 }
 
 /// Applies the code of a tile, and returns its end.
 template <class Word>
 LOCKSTEP_HOT_LOOP const std::byte* apply_words(const std::byte* in, std::byte* tile) {
-  alignas(64) Word deltas[kTileWords];
-  alignas(64) std::uint8_t flags[kTileWords + kGroupWords], codes[kTileWords];
+  alignas(64) Word deltas[kTileWords + kGroupWords];
+  alignas(64) std::uint8_t codes[kTileWords];
   auto groups = read_as<std::uint64_t>(in);
-  const std::byte* const masks = in + sizeof groups;
+  const std::byte* masks = in + sizeof groups;
   std::size_t changed = 0;
   for (in = masks; in < masks + sizeof groups * static_cast<std::size_t>(std::popcount(groups)); in += 8)
     changed += static_cast<std::size_t>(std::popcount(read_as<std::uint64_t>(in)));
@@ -100,19 +109,23 @@ LOCKSTEP_HOT_LOOP const std::byte* apply_words(const std::byte* in, std::byte* t
     codes[2 * i + 1] = read_as<std::uint8_t>(in, i) >> 4;
   }
   in += pairs;
-  for (std::size_t i = 0; i < changed; ++i) deltas[i] = static_cast<Word>(codes[i] + 1);
-  for_each_long(codes, changed, flags, [&](std::size_t index, std::uint32_t length) {
-    deltas[index] = static_cast<Word>(read_as<std::uint32_t>(in) & ~0U >> (32 - 8 * length));
-    in += length;
-  });
-  for (std::size_t i = 0; i < changed; ++i) deltas[i] = static_cast<Word>(deltas[i] >> 1 ^ -(deltas[i] & 1));
-  for (std::size_t group = 0, next = 0; groups != 0; groups &= groups - 1, ++group) {
+  for (std::size_t i = 0; i < changed; ++i) deltas[i] = stored_bytes<Word>(codes[i]);
+  std::fill_n(deltas + changed, kGroupWords, 0);
+  for (std::size_t i = 0; i < changed; i += 64 / sizeof(Word))
+    in = Packing<std::uint8_t>::unpack(in, bits_of(deltas + i), deltas + i);
+  for (std::size_t i = 0; i < changed; ++i) {
+    const auto delta = static_cast<Word>(deltas[i] | (codes[i] < kDirect ? codes[i] + 1 : 0));
+    deltas[i] = static_cast<Word>(delta >> 1 ^ -(delta & 1));
+  }
+  for (const void* next = deltas; groups != 0; groups &= groups - 1) {
     std::byte* const words =
         tile + sizeof(Word) * kGroupWords * static_cast<std::size_t>(std::countr_zero(groups));
-    for (auto mask = read_as<std::uint64_t>(masks, group); mask != 0; mask &= mask - 1) {
-      const auto index = static_cast<std::size_t>(std::countr_zero(mask));
-      write_at(static_cast<Word>(read_as<Word>(words, index) + deltas[next++]), words, index);
-    }
+    prefetch_next<Word>(words);
+    Word changes[kGroupWords];
+    next = Packing<Word>::unpack(next, read_as<std::uint64_t>(masks), changes);
+    masks += sizeof groups;
+    for (std::size_t i = 0; i < kGroupWords; ++i)
+      write_at(static_cast<Word>(read_as<Word>(words, i) + changes[i]), words, i);
   }
   return in;
 }

@@ -43,6 +43,19 @@ TEST(Differences, any_change_of_any_bytes_is_restored) {
   }
 }
 
+TEST(Differences, dense_changes_of_every_length_are_restored) {
+  std::mt19937 generator(3);  // NOLINT(cert-msc32-c,cert-msc51-cpp)
+  for (const int width : {2, 4}) {
+    const Bytes old = random_bytes(131 * kDifferenceBlock, generator);
+    Bytes now = old;
+    for (std::size_t first = 0; first < now.size(); first += static_cast<std::size_t>(width)) {
+      const std::size_t byte = generator() % static_cast<std::size_t>(width);
+      if (generator() % 2 == 0) now[first + byte] ^= static_cast<std::byte>(1 << generator() % 8);
+    }
+    EXPECT_LT(round_trip(now, old, width), now.size());
+  }
+}
+
 TEST(Differences, equal_arrays_cost_nothing_and_unrelated_ones_no_more_than_their_size) {
   std::mt19937 generator(2);  // NOLINT(cert-msc32-c,cert-msc51-cpp)
   const Bytes first = random_bytes(1 << 17, generator), second = random_bytes(1 << 17, generator);
