@@ -55,7 +55,7 @@ std::string collect_files(const Disks& disks, const fs::path& own,
       copies.push_back({sender, {0}, {control.rank() == 0 ? destination(sender) : own, bytes}});
   std::string failure = copy_files(copies, control.collectives());
   std::error_code ignored;
-  if (disks.is_remote) fs::remove(own, ignored);
+  if (!control.any(!failure.empty()) && disks.is_remote) fs::remove(own, ignored);
   return failure;
 }
 

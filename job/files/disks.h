@@ -22,7 +22,7 @@ struct Disks {
 [[nodiscard]] Disks find_disks(const std::filesystem::path& directory, comm::Control& control);
 
 /// Collective. Moves the file `own` of each remote rank that has one to `destination(rank)` on rank 0.
-/// Returns what has failed on this rank, or "".
+/// Returns what has failed on this rank, or "". After a failure, all ranks keep their files.
 [[nodiscard]] std::string collect_files(const Disks& disks, const std::filesystem::path& own,
                                         const std::function<std::filesystem::path(int)>& destination,
                                         comm::Control& control);
