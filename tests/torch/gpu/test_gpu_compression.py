@@ -131,6 +131,18 @@ def test_hsdp_within_nodes_compresses_between_them_without_waits(scripts):
     assert [counted["host_waits"] for _, counted in results] == [0] * 4
 
 
+def test_replicas_wait_for_the_shards_of_a_pass_that_is_not_the_last(scripts):
+    two_passes = """
+    for is_last in False, True:
+        model.set_is_last_backward(is_last)
+        (model(x) - x).square().mean().div(2).backward()
+"""
+    one_pass = "\n    (model(x) - x).square().mean().backward()\n"
+    scripts.write(START, HSDP, TRAIN.replace(one_pass, two_passes).replace("25,", "4,"))
+    weights = ([e[0] for e in train(scripts, INT8, device, 4)] for device in ("cuda", "cpu"))
+    torch.testing.assert_close(*weights, rtol=0, atol=1e-4)
+
+
 TWO_NODES = ["debug.link=10Gbit,5us", "debug.ranks_per_node=2"]
 
 

@@ -38,6 +38,7 @@ class Replicas:
     def __init__(self, context: Context, group: Any, model: list[int]) -> None:
         self.average = Average(context, group, self, model=model, source=SOURCE, overlaps=False)
         self.pending = False
+        self.stream: Any = None  # FSDP's, which stores the shards
         # These are FSDP's records of the parameters, because to_empty() and loading replace the
         # tensors.
         self.parameters: dict[str, Any] = {}
@@ -50,6 +51,9 @@ class Replicas:
         self.pending = True
         self.average.add_transfer(*tensors)
         if self.average.plan.label:
+            self.stream = (
+                torch.cuda.current_stream(tensors[0].device) if tensors[0].is_cuda else None
+            )
             if options.reduceOp != dist.ReduceOp.AVG:
                 tensors[0].mul_(self.size())  # so that the later average is the sum
             return None
@@ -72,6 +76,8 @@ class Replicas:
         parameters = {name: private.fsdp_parameter(each) for name, each in self.parameters.items()}
         gradients = {name: each.grad for name, each in parameters.items() if each.grad is not None}
         if self.average.plan.label:
+            if self.stream is not None:  # FSDP has not waited after set_is_last_backward(False)
+                torch.cuda.current_stream(self.stream.device).wait_stream(self.stream)
             self._send(gradients)
         trained = {name: each for name, each in parameters.items() if each.requires_grad}
         self.average.end_step(trained, gradients)
