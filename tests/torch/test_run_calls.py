@@ -338,3 +338,13 @@ def test_spawned_ranks_are_told_that_they_lack_the_settings(scripts):
     )
     scripts.run("--set=compress.name=auto")
     assert "`lockstep run -n 2 --set=compress.name=auto train.py`" in scripts.warnings()[0]
+
+
+@needs_tracing
+def test_a_later_call_or_a_barrier_completes_a_gather(scripts):
+    settings = "debug.link=100Mbit,1us", "compress.name=int8", "collectives.lossless=true"
+    scripts.run(*(f"--set={each}" for each in settings), SCRIPTS / "last_handle.py", "cpu", ranks=2)
+    [weights] = (
+        e for e in scripts.read("summary.json")["bytes_per_step"] if e["kind"] == "weights"
+    )
+    assert weights["sent"] == 0  # so Lockstep has executed the gathers

@@ -68,6 +68,7 @@ BROADCAST_BUFFERS = "torch.distributed._broadcast_coalesced"
 DDP_PASS = "torch.distributed.Reducer.prepare_for_backward"
 BATCH_START, BATCH_END = f"{GROUP}._start_coalescing", f"{GROUP}._end_coalescing"
 WAITS = "torch.distributed.Work.wait", "torch._C.Future.wait"
+BARRIERS = f"{GROUP}.barrier", "torch.cuda.synchronize", "torch.accelerator.synchronize"
 
 
 class Patch(NamedTuple):
@@ -194,8 +195,9 @@ SUPERVISING = (
         "only with such a setting.",
     ),
     Patch(
-        (*WAITS, BATCH_START, BATCH_END),
-        "Only with such a setting: times the waits for `auto`, and leaves batched calls alone.",
+        (*WAITS, *BARRIERS, BATCH_START, BATCH_END),
+        "Only with such a setting: times the waits for `auto`, completes the asynchronous calls "
+        "that Lockstep executes, and leaves batched calls alone.",
     ),
     Patch(
         (f"{GROUP}.send", f"{GROUP}.recv", f"{GROUP}.recv_anysource"),

@@ -62,3 +62,14 @@ def test_the_weights_and_the_gradients_of_fsdp1_shrink(scripts):
         e["kind"]: e["sent"] / e["exact"] for e in scripts.read("summary.json")["bytes_per_step"]
     }
     assert shares["weights"] < 0.3 and shares["gradients"] < 0.3, scripts.log
+
+
+def test_a_wait_for_a_later_call_covers_the_earlier_ones(scripts):
+    scripts.write(START.format(order="DEFERRED"))
+    settings = "debug.link=100Mbit,1us", "compress.name=int8", "collectives.lossless=true"
+    options = (f"--set={each}" for each in settings)
+    scripts.run(*options, "train.py", SCRIPTS / "last_handle.py", "cuda", ranks=2)
+    [weights] = (
+        e for e in scripts.read("summary.json")["bytes_per_step"] if e["kind"] == "weights"
+    )
+    assert weights["sent"] == 0  # so Lockstep has executed the gathers

@@ -44,6 +44,7 @@ from .call import (
 from .gathers import Gathers
 from .lane import LARGE_BYTES, Lane, Marks
 from .ledger import BUFFERS, FIRST_STEPS, GRADIENTS, OTHER, WEIGHTS
+from .order import Order
 from .passes import Passes
 from .sums import Sums
 
@@ -99,7 +100,7 @@ class Interception(Observer):
     ) -> None:
         self.context, self.ledger, self.models = context, context.ledger, models
         self.own = context.groups.own
-        self.marks = Marks()
+        self.marks, self.order = Marks(), Order()
         self.lanes: dict[tuple[Any, str, str], Lane | None] = {}  # by group, kind and device
         self.sums: list[Sums] = []
         self.spanning: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
@@ -130,6 +131,9 @@ class Interception(Observer):
             patches.precede(patches.BATCH_END, lambda group, *_: self.batching.discard(group))
             for name in patches.WAITS:
                 patches.install(name, self._wait)
+            for name in patches.BARRIERS:
+                with contextlib.suppress(AttributeError):  # torch.accelerator is new in 2.6
+                    patches.precede(name, self._before_barrier, torch_private.uncompiled)
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.passes.has_optimizer = True
@@ -173,6 +177,8 @@ class Interception(Observer):
         if key not in self.lanes:
             self._forget_destroyed_groups()
             self.lanes[key] = self._new_lane(group, kind)
+            if self.lanes[key] is not None and group not in self.order.latest:
+                self.order.note(group)
         if (lane := self.lanes[key]) is not None:
             lane.calls += 1
         return lane if lane is not None and lane.calls >= lane.wakes else None
@@ -180,6 +186,7 @@ class Interception(Observer):
     def _forget_destroyed_groups(self) -> None:
         alive = torch_private.group_names()
         self.lanes = {key: lane for key, lane in self.lanes.items() if key[0] in alive}
+        self.order.latest = {key: each for key, each in self.order.latest.items() if key in alive}
         self.sums[:] = (each for each in self.sums if each.group in alive)
         self.context.gathers[:] = (each for each in self.context.gathers if each.group in alive)
 
@@ -234,8 +241,12 @@ class Interception(Observer):
         if lane is not None:
             with self.context.groups.own_traffic():
                 lane.enter(call)
+                if lane.is_on:
+                    self.order.follow(call.group, lane)
                 work = lane.serve(call) if lane.calls >= lane.wakes else None
             self.in_flight.add((lane, call.device))
+            if work is not None and call.is_async:
+                self.order.note(call.group, lane, work)
         if work is not None:
             return work
         if call.entry.source:
@@ -264,12 +275,21 @@ class Interception(Observer):
             options, lane = keywords.get("opts", arguments[-1]), None
             if self.has_lanes and _is_ordinary(collective, options):
                 lane = self.lane_of(group, collective, arguments[whole])
-            if lane is None and not self.ledger.is_counting:
-                return method(group, *arguments, **keywords)
             backend = functools.partial(method, group, *arguments, **keywords)
+            if group in self.order.latest:
+                is_async = collective != SEND and getattr(options, "asyncOp", True)
+                is_queued = is_async and any(each.is_cuda for each in tensors_in(arguments[whole]))
+                backend = functools.partial(self.order.run_backend, group, backend, is_queued)
+            if lane is None and not self.ledger.is_counting:
+                return backend()
             return self.run(_call_of(name, group, arguments, options), lane, backend)
 
         return torch_private.as_override(intercepted)
+
+    def _before_barrier(self, *_: object, **__: object) -> None:
+        """Waits for the lanes before a call that would have waited for the backend's calls."""
+        for group in list(self.order.latest) if self.is_watching and _is_training_thread() else ():
+            self.order.follow(group)
 
     def _broadcast_buffers(
         self, broadcast: Any, group: Any, tensors: list[Tensor], size: int, src: int = 0

@@ -100,6 +100,11 @@ class Lane:
         else:
             self.choice.clock.resume()
 
+    @property
+    def is_on(self) -> bool:
+        """Returns whether serve() may execute calls in this round."""
+        raise NotImplementedError
+
     def begin(self) -> None:
         """Collective. Sets `choice`."""
         raise NotImplementedError

@@ -65,7 +65,7 @@ class Passes:
             note = self.provenance.note_gradient
             hooks += ((each, functools.partial(note, each)) for each in leaves_of(roots))
         for lane in self.sums if self.depth == 0 else ():
-            for site in lane.sites.values() if lane.average and lane.average.plan.label else ():
+            for site in lane.sites.values() if lane.is_on else ():
                 hooks += ((each.parameter(), each.see) for _, each in site.active)
         return hooks
 

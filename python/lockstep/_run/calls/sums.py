@@ -65,6 +65,10 @@ class Sums(Lane):
         """Returns whether an observation is running. It lapses if the calls of the lane stop."""
         return self.observed > 0 and self.marks.steps - self.last_step <= LAPSE_STEPS
 
+    @property
+    def is_on(self) -> bool:
+        return self.average is not None and bool(self.average.plan.label)
+
     def begin(self) -> None:
         scatters = self.collective == REDUCE_SCATTER
         self.average = Average(self.context, self.group, self, scatters=scatters)
