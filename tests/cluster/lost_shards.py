@@ -22,7 +22,12 @@ CASES = {
     "first_rank_only": ("step-5/rank0.pt:", PATH, "kill", ""),
     "first_rank_only_search": ("last_rank0.pt:", SEARCH, "exit", ""),
     "each_host": ("step-5/model.pt:step-5/model.pt", PATH, "kill", ""),
-    "generators": ("step-5/model.pt,step-5/rng_state_0.pth:step-5/rng_state_1.pth", PATH, "kill", ""),
+    "generators": (
+        "step-5/model.pt,step-5/rng_state_0.pth:step-5/rng_state_1.pth",
+        PATH,
+        "kill",
+        "",
+    ),
 }
 
 

@@ -169,7 +169,9 @@ class Offers:
             return candidate
         if candidate.is_directory:
             files = whole(name, listed, self.stores)
-            others = (os.path.relpath(k, name) for k, v in files.items() if listed.files.get(k) != v)
+            others = (
+                os.path.relpath(k, name) for k, v in files.items() if listed.files.get(k) != v
+            )
             candidate = replace(candidate, elsewhere=tuple(others))
             missing = self.shards.missing_in_directory(files)
         else:
@@ -324,7 +326,9 @@ class Offers:
         if self.disks.is_keeper:
             number = Launch(*ledger.launches[-1][1]).number
             sources = place.candidates() if place.is_pattern else [Listing(place.path)]
-            new = (e for each in sources for e in each.files if ledger.launch_of(e).number == number)
+            new = (
+                e for each in sources for e in each.files if ledger.launch_of(e).number == number
+            )
             names = [self.name_of(each.path) for each in new if STATE_SUFFIX.search(each.path.name)]
         listings = [each for each in group.allgather_object(names) if each is not None]
         writers = ledger.writers | count_writers(listings)
