@@ -103,11 +103,13 @@ void add_compression(const RunSummary& summary, RunRecord& run) {
   const RunSummary::Audit& audit = *summary.audit;
   add_fact("audited steps", text(audit.steps), run);
   if (!audit.failure.empty()) add_fact("audit failure", audit.failure, run);
-  const auto largest =
-      std::ranges::max_element(audit.error_shares, {}, [](const auto& each) { return each.second; });
-  if (largest != audit.error_shares.end())
-    add_fact("largest error share", fmt::format("{:.3g} % in {}", 100 * largest->second, largest->first),
-             run);
+  const auto add_largest = [&](const char* label, const auto& shares) {
+    const auto largest = std::ranges::max_element(shares, {}, [](const auto& each) { return each.second; });
+    if (largest != shares.end() && largest->second > 0)
+      add_fact(label, fmt::format("{:.3g} % in {}", 100 * largest->second, largest->first), run);
+  };
+  add_largest("largest error share", audit.error_shares);
+  add_largest("weights that did not learn", audit.lost_weights);
 }
 
 void add_results(const RunSummary& summary, RunRecord& run) {

@@ -32,7 +32,7 @@ static void list_fields(JsonFields& field, RunSummary::Target& self) {
 }
 
 static void list_fields(JsonFields& field, RunSummary::Audit& self) {
-  LOCKSTEP_FIELDS(steps, error_shares, failure);
+  LOCKSTEP_FIELDS(steps, error_shares, lost_weights, failure);
 }
 
 static void list_fields(JsonFields& field, RunFacts& self) {

@@ -39,7 +39,7 @@ struct RunSummary {
   /// What the audit of a script's compression has found.
   struct Audit {
     std::int64_t steps = 0;
-    NamedValues error_shares;  ///< by tensor
+    NamedValues error_shares, lost_weights;  ///< by tensor
     std::string failure;
   };
 

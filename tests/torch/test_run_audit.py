@@ -147,8 +147,13 @@ def test_rule_with_different_deltas_continues_with_equal_replicas(scripts):
 @pytest.mark.parametrize("route", ROUTES)
 def test_auto_keeps_small_gradients_beside_large_ones(scripts, route):
     scripts.write(CLIMBS, UNITS)
-    exact = loss_of(scripts, [], route, 150)
-    assert loss_of(scripts, ["compress.name=auto"], route, 150) < 1.1 * exact
+    # Without a running RMS, the small gradients are lost until three windows of 6 steps agree.
+    bound = (
+        loss_of(scripts, [], route, 132)
+        if route == "fsdp"
+        else 1.1 * loss_of(scripts, [], route, 150)
+    )
+    assert loss_of(scripts, ["compress.name=auto"], route, 150) < bound
     audit = scripts.read("summary.json")["audit"]
     assert not scripts.warnings() and 0 < audit["error_shares"]["2.weight"] < 0.2
     if route == "fsdp":  # it has no running RMS
@@ -166,9 +171,8 @@ def test_named_compressor_warns_once_with_a_rule_that_cures_it(scripts, route):
     (warning,) = scripts.warnings()
     assert "int8 loses small gradients of '0.weight':" in warning
     report = launch([PROGRAM, "report", "run", "-o", "report.html"], scripts.path)
-    assert re.search(
-        r"largest error share.*% in 0\.weight", (scripts.path / "report.html").read_text(), re.S
-    ), report
+    assert re.search(r"weights that did not learn +[1-9][\d.]+ % in 0\.weight", report), report
+    assert "did not learn" in (scripts.path / "report.html").read_text()
     cure = shlex.split(re.search(r"--set ('.*'),", warning)[1])
     exact = loss_of(scripts, [], route, 150)
     assert (
