@@ -360,7 +360,7 @@ def test_a_work_in_python_can_still_call_its_base_class(scripts):
             assert not isinstance(error, RecursionError)
         """,
     )
-    scripts.run(ranks=2)
+    scripts.run("--set=collectives.lossless=true", ranks=2)  # which wraps the barrier once more
 
 
 def test_gpu_phases_are_timed_by_events_without_waiting(monkeypatch):

@@ -68,7 +68,8 @@ BROADCAST_BUFFERS = "torch.distributed._broadcast_coalesced"
 DDP_PASS = "torch.distributed.Reducer.prepare_for_backward"
 BATCH_START, BATCH_END = f"{GROUP}._start_coalescing", f"{GROUP}._end_coalescing"
 WAITS = "torch.distributed.Work.wait", "torch._C.Future.wait"
-BARRIERS = f"{GROUP}.barrier", "torch.cuda.synchronize", "torch.accelerator.synchronize"
+BARRIER = f"{GROUP}.barrier"
+DEVICE_WAITS = "torch.cuda.synchronize", "torch.accelerator.synchronize"
 
 
 class Patch(NamedTuple):
@@ -195,7 +196,7 @@ SUPERVISING = (
         "only with such a setting.",
     ),
     Patch(
-        (*WAITS, *BARRIERS, BATCH_START, BATCH_END),
+        (*WAITS, BARRIER, *DEVICE_WAITS, BATCH_START, BATCH_END),
         "Only with such a setting: times the waits for `auto`, completes the asynchronous calls "
         "that Lockstep executes, and leaves batched calls alone.",
     ),

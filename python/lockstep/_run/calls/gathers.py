@@ -60,6 +60,7 @@ class Gathers(Lane):
         super().__init__(context, group, marks)
         self.hosts = [context.nodes()[each] for each in self.members]
         self.rounds_on = 0
+        self.has_begun = False  # there has been a call since the lane was turned on
         # This round's bytes with and without the lane, and the values of one source.
         self.sent = self.exact = self.values = 0.0
         self.share = USUAL_SHARE
@@ -152,7 +153,9 @@ class Gathers(Lane):
         self.choice.clock.add(*call.tensors, share=0.5)
         self.exact += call.exact_bytes
         self.values += sum(each.numel() for each in call.tensors) / len(self.members)
-        if not (self.is_on and call.is_regular):
+        # The backend's earlier calls are unknown to order.py, so it executes the first one too.
+        is_first, self.has_begun = call.device.type == "cuda" and not self.has_begun, self.is_on
+        if is_first or not (self.is_on and call.is_regular):
             return None
         ready = None
         if call.device.type == "cuda":

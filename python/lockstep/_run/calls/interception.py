@@ -27,6 +27,7 @@ from .. import patches
 from ..compression.average import COMPRESSIBLE
 from ..distributed import ddp
 from ..distributed.context import CAN_COMPRESS_SUMS, Context
+from ..distributed.groups import precede_collective
 from ..distributed.worker import NAME as WORKER_NAME
 from ..observers import Observer
 from . import functional
@@ -44,7 +45,7 @@ from .call import (
 from .gathers import Gathers
 from .lane import LARGE_BYTES, Lane, Marks
 from .ledger import BUFFERS, FIRST_STEPS, GRADIENTS, OTHER, WEIGHTS
-from .order import Order
+from .order import BACKEND, Order
 from .passes import Passes
 from .sums import Sums
 
@@ -131,9 +132,10 @@ class Interception(Observer):
             patches.precede(patches.BATCH_END, lambda group, *_: self.batching.discard(group))
             for name in patches.WAITS:
                 patches.install(name, self._wait)
-            for name in patches.BARRIERS:
+            precede_collective(patches.BARRIER, lambda group, _: self._complete(group))
+            for name in patches.DEVICE_WAITS:
                 with contextlib.suppress(AttributeError):  # torch.accelerator is new in 2.6
-                    patches.precede(name, self._before_barrier, torch_private.uncompiled)
+                    patches.precede(name, self._complete_all, torch_private.uncompiled)
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.passes.has_optimizer = True
@@ -148,6 +150,8 @@ class Interception(Observer):
         marks, context = self.marks, self.context
         marks.steps, marks.events, marks.has_gradients = marks.steps + 1, marks.events + 1, False
         self.in_flight.clear()
+        served = {lane.group for lane in self.lanes.values() if lane is not None and lane.is_on}
+        self.order.latest = {key: each for key, each in self.order.latest.items() if key in served}
         is_changed = any(each.plan.label for each in context.averages)
         is_changed = is_changed or any(each.is_on for each in context.gathers)
         # The bottleneck report reads the ledger at powers of two, so the steps before those count.
@@ -177,8 +181,6 @@ class Interception(Observer):
         if key not in self.lanes:
             self._forget_destroyed_groups()
             self.lanes[key] = self._new_lane(group, kind)
-            if self.lanes[key] is not None and group not in self.order.latest:
-                self.order.note(group)
         if (lane := self.lanes[key]) is not None:
             lane.calls += 1
         return lane if lane is not None and lane.calls >= lane.wakes else None
@@ -186,7 +188,6 @@ class Interception(Observer):
     def _forget_destroyed_groups(self) -> None:
         alive = torch_private.group_names()
         self.lanes = {key: lane for key, lane in self.lanes.items() if key[0] in alive}
-        self.order.latest = {key: each for key, each in self.order.latest.items() if key in alive}
         self.sums[:] = (each for each in self.sums if each.group in alive)
         self.context.gathers[:] = (each for each in self.context.gathers if each.group in alive)
 
@@ -242,6 +243,7 @@ class Interception(Observer):
             with self.context.groups.own_traffic():
                 lane.enter(call)
                 if lane.is_on:
+                    self.order.latest.setdefault(call.group, (lane, None))
                     self.order.follow(call.group, lane)
                 work = lane.serve(call) if lane.calls >= lane.wakes else None
             self.in_flight.add((lane, call.device))
@@ -252,9 +254,20 @@ class Interception(Observer):
         if call.entry.source:
             call.entry.counted += call.exact_bytes
         if lane is None:
-            return backend()
+            return self._run_backend(call, backend)
         with lane.waiting(call.device), self.context.groups.own_traffic():
+            return self._run_backend(call, backend)
+
+    def _run_backend(self, call: Call, backend: Backend) -> Any:
+        """Executes a call after those of the group's lanes. A send is not ordered with them."""
+        if call.collective == SEND or call.group not in self.order.latest:
             return backend()
+        self.order.follow(call.group)
+        work = backend()
+        is_on_stream = call.is_async and any(each.is_cuda for each in call.tensors)
+        if is_on_stream and call.group not in self.batching and not is_capturing():
+            self.order.note(call.group, BACKEND, work)
+        return work
 
     @property
     def is_watching(self) -> bool:
@@ -275,21 +288,21 @@ class Interception(Observer):
             options, lane = keywords.get("opts", arguments[-1]), None
             if self.has_lanes and _is_ordinary(collective, options):
                 lane = self.lane_of(group, collective, arguments[whole])
+            if lane is None and not self.ledger.is_counting and group not in self.order.latest:
+                return method(group, *arguments, **keywords)
             backend = functools.partial(method, group, *arguments, **keywords)
-            if group in self.order.latest:
-                is_async = collective != SEND and getattr(options, "asyncOp", True)
-                is_queued = is_async and any(each.is_cuda for each in tensors_in(arguments[whole]))
-                backend = functools.partial(self.order.run_backend, group, backend, is_queued)
-            if lane is None and not self.ledger.is_counting:
-                return backend()
             return self.run(_call_of(name, group, arguments, options), lane, backend)
 
         return torch_private.as_override(intercepted)
 
-    def _before_barrier(self, *_: object, **__: object) -> None:
-        """Waits for the lanes before a call that would have waited for the backend's calls."""
-        for group in list(self.order.latest) if self.is_watching and _is_training_thread() else ():
+    def _complete(self, group: Any) -> None:
+        """Waits for a group's lanes, before a call that waits only for the backend's calls."""
+        if self.is_watching and _is_training_thread():
             self.order.follow(group)
+
+    def _complete_all(self, *_: object, **__: object) -> None:
+        for group in list(self.order.latest):
+            self._complete(group)
 
     def _broadcast_buffers(
         self, broadcast: Any, group: Any, tensors: list[Tensor], size: int, src: int = 0

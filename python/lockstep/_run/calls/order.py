@@ -7,31 +7,27 @@ backend, it first waits for the last call of the previous one.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import threading
 from typing import Any
+
+from ..distributed.worker import NAME as WORKER_NAME
 
 BACKEND = "backend"  # the executor of the calls that no lane serves
 
 
 class Order:
     def __init__(self) -> None:
-        # For each group with a lane: the executor of the last asynchronous call, and its Work.
+        # For each group with a lane that is on: the last asynchronous call's executor and Work.
         self.latest: dict[Any, tuple[object, Any]] = {}
 
-    def note(self, group: Any, executor: object = BACKEND, work: Any = None) -> None:
+    def note(self, group: Any, executor: object, work: Any) -> None:
         self.latest[group] = executor, work
 
     def follow(self, group: Any, executor: object = BACKEND) -> None:
-        """Lets the caller, or its stream, wait for the group's last call of another executor."""
+        """Lets the caller, or its stream, wait for the group's last call of another executor. The
+        callback of a future does not wait, because that call may be queued on its own thread."""
         previous, work = self.latest.get(group, (executor, None))
-        if previous is not executor and work is not None:
-            self.note(group, executor)
-            work.wait()
-
-    def run_backend(self, group: Any, backend: Callable[[], Any], is_queued: bool) -> Any:
-        """Returns the backend's Work. `is_queued` means that it joins the stream of the group."""
-        self.follow(group)
-        work = backend()
-        if is_queued:
-            self.note(group, BACKEND, work)
-        return work
+        if previous is not executor and threading.current_thread().name != WORKER_NAME:
+            self.note(group, executor, None)
+            if work is not None:
+                work.wait()
