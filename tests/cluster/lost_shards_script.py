@@ -7,6 +7,7 @@ END is `exit`, or `kill` for a kill once the first disk has a census of the save
 
 import json
 import os
+import re
 import signal
 import sys
 import time
@@ -22,7 +23,8 @@ paths = [[Path("ckpt", e) for e in each.split(",") if e] for each in files.split
 net = torch.nn.Linear(32, 32)
 optimizer = torch.optim.SGD(net.parameters(), lr=0.1, momentum=0.5)
 for path in filter(Path.exists, [*paths[rank], paths[0][0]]):
-    step = torch.load(path).get("step", step)
+    step = max(step, 0 if path.suffix == ".json" else torch.load(path).get("step", 0))
+assert step == 0 or all(each.exists() for each in paths[0] if each.suffix == ".json")
 print(f"begins at step {step}.", flush=True)
 model = torch.nn.parallel.DistributedDataParallel(net)
 
@@ -37,10 +39,13 @@ for _ in range(5):
     train()
 for path in paths[rank]:
     state = dict(model=net.state_dict(), optimizer=optimizer.state_dict(), step=step + 5)
+    parts = {"rng|random": dict(cpu=torch.get_rng_state()), "optim_": optimizer.state_dict()}
+    parts["model_"] = dict(model=net.state_dict(), step=step + 5)
     path.parent.mkdir(parents=True, exist_ok=True)
-    torch.save(dict(cpu=torch.get_rng_state()) if "rng" in path.name else state, path)
-    if "rng" in path.name and rank == 0:  # as Trainer does
-        path.with_name("trainer_state.json").write_text(json.dumps(dict(global_step=step + 5)))
+    torch.save(next((v for k, v in parts.items() if re.match(k, path.name)), state), path)
+    if path.suffix == ".json" or path.name == "rng_state_0.pth":  # the latter as Trainer does
+        text = path if path.suffix == ".json" else path.with_name("trainer_state.json")
+        text.write_text(json.dumps(dict(global_step=step + 5)))
 while end == "kill":
     train()
     time.sleep(0.02)

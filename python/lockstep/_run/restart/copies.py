@@ -21,7 +21,7 @@ from ..supervision.stop import Stop
 from .arrivals import Arrivals, redirect_reads, remove_copies
 from .comparison import Order, order_of
 from .contents import File, is_log_or_media
-from .layout import shown, without_numbers
+from .layout import save_key, shown, without_numbers
 from .offers import GIVEN, Offer, Offers
 from .survey import Files, Listed, whole
 
@@ -81,8 +81,20 @@ class Copies:
         is_shard = order == Order.UNKNOWN and save.launch.number == chosen.launch.number
         if is_of_series and (order == Order.EQUAL or is_shard):
             return True
+        if save.launch.number == chosen.launch.number and self._is_part_of_chosen(name):
+            return True
         may_be_found = order == Order.AHEAD or save.modified_ns >= chosen.modified_ns
         return may_be_found and (save.matters or is_of_series) and not offers.needs_path
+
+    def _is_part_of_chosen(self, name: str) -> bool:
+        """Returns whether a file has the number of the chosen file, as `meta_10.json` has that of
+        `model_10.pt`. It is no part of that save if several hosts write their own."""
+        stores, latest = self.offers.stores, self.latest
+        key = save_key(Path(latest.name))
+        if key[1] is None or key != save_key(Path(name)):
+            return False
+        held = (each.saves[name].files.get(name) for each in stores if name in each.saves)
+        return len({each.launch for each in held if each is not None}) == 1
 
     def _has(self, store: int, name: str) -> bool:
         return name in self.own[store] and self.own[store][name].serves_as(self.wanted[name])

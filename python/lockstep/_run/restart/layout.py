@@ -124,7 +124,7 @@ class Candidate:
             return []
         found = []
         for path in sorted(self.path.parent.glob("opt*")):
-            is_related = COMPANION.match(path.name) and _save_key(path) == _save_key(self.path)
+            is_related = COMPANION.match(path.name) and save_key(path) == save_key(self.path)
             with contextlib.suppress(OSError):
                 if is_related and STATE_SUFFIX.search(path.name) and path.is_file():
                     found.append(File.at(path))
@@ -274,7 +274,7 @@ def _may_hold_optimizer(file: File) -> bool:
     return may_be_state and not TEMPORARY.search(file.path.name)
 
 
-def _save_key(path: Path) -> tuple[Path, int | None, bool]:
+def save_key(path: Path) -> tuple[Path, int | None, bool]:
     """Returns a value that is equal for the files of one save, such as those with one number."""
     number = re.search(r"\d+", path.stem)
     return path.parent, int(number[0]) if number else None, "best" in path.name
@@ -289,7 +289,7 @@ def _with_companions(files: list[File]) -> Iterator[tuple[File, ...]]:
     largest = {without_numbers(str(file.path)): file for file in by_size}
     saves = collections.defaultdict(list)
     for file in files:
-        saves[_save_key(file.path)].append(file)
+        saves[save_key(file.path)].append(file)
     for together in saves.values():
         companions = [
             file for file in together if is_companion(largest[without_numbers(str(file.path))])

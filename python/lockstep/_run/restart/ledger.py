@@ -38,7 +38,7 @@ class Ledger:
     launches: list[Any] = field(default_factory=list)  # each with the time at which it has begun
     copies: dict[str, Any] = field(default_factory=dict)  # the launch of each copy, by its key()
     partials: list[str] = field(default_factory=list)  # the directories of unfinished copies
-    writers: dict[str, int] = field(default_factory=dict)  # the census of shards.py
+    writers: dict[str, Any] = field(default_factory=dict)  # the census of shards.py
     # The next three fields hold for one run directory.
     run: str = ""
     start_from: str = ""  # the value that has been applied

@@ -25,7 +25,7 @@ from .arrivals import Arrivals
 from .comparison import Order, order_of
 from .contents import STATE_SUFFIX
 from .finder import Choice, Finder
-from .layout import Candidate, Place, candidate_at, shown
+from .layout import Candidate, Place, candidate_at, is_companion, shown
 from .ledger import Launch, Ledger
 from .listing import Listing
 from .origin import origin_warnings
@@ -101,6 +101,7 @@ class Offers:
         self.last_run = "" if self.applies_start_from else max(runs)
         self.shards = Shards(self.stores)
         self.broken: dict[Path, Listed] = {}  # the saves that have lost a shard with its disk
+        self.written: set[str] = set()  # this launch's files on this disk, also the removed ones
 
     def _report(self) -> Any:
         """Reads this disk's records. Returns what the other ranks need of it, or the error."""
@@ -126,7 +127,7 @@ class Offers:
     def _list(self, root: str) -> Store:
         """Returns the listing of a store. A run that has never left its disk needs none."""
         launches = [Launch(*each) for _, each in self.ledger.launches] or [Launch()]
-        store, keeper = Store(launches[-1].number, self.ledger.writers), self.disks.rank
+        store, keeper = Store(launches, self.ledger.writers), self.disks.rank
         has_left_disk = self.disks.are_separate or any(each.disks > 1 for each in launches)
         if self.resumes and has_left_disk:
             for candidate in self._finder(root).candidates():
@@ -173,9 +174,9 @@ class Offers:
                 os.path.relpath(k, name) for k, v in files.items() if listed.files.get(k) != v
             )
             candidate = replace(candidate, elsewhere=tuple(others))
-            missing = self.shards.missing_in_directory(files)
+            missing = self.shards.missing_in_directory(name, files)
         else:
-            missing = self.shards.missing_next_to(listed.files)
+            missing = self.shards.missing_next_to(listed)
         if missing and self.shards.has_lost_disk(listed.launch):
             self.broken[candidate.path] = listed
         return replace(candidate, missing=missing)
@@ -211,7 +212,9 @@ class Offers:
                 path, lines = resume_path(finder, self.needs_path, warnings_about, choice)
                 offer.lines += lines
         except LockstepError as error:
-            offer.error, offer.doubts = error, [each.counters for each in choice.examples]
+            # An optimizer's shard alone is no rival of the weights on another disk.
+            rivals = (e for e in choice.examples if not all(map(is_companion, e.candidate.files)))
+            offer.error, offer.doubts = error, [each.counters for each in rivals]
         if broken := [each for each in choice.rejected if each in self.broken]:
             self._refuse_search(offer, broken)
         if path is not None:
@@ -322,16 +325,15 @@ class Offers:
         opens no file, and a supervising thread may call it."""
         if not (self.resumes and self.disks.are_separate):
             return
-        ledger, place, names = self.ledger, self.place, None
+        ledger, place = self.ledger, self.place
         if self.disks.is_keeper:
             number = Launch(*ledger.launches[-1][1]).number
             sources = place.candidates() if place.is_pattern else [Listing(place.path)]
-            new = (
-                e for each in sources for e in each.files if ledger.launch_of(e).number == number
-            )
-            names = [self.name_of(each.path) for each in new if STATE_SUFFIX.search(each.path.name)]
-        listings = [each for each in group.allgather_object(names) if each is not None]
-        writers = ledger.writers | count_writers(listings)
+            for file in (file for each in sources for file in each.files):
+                if STATE_SUFFIX.search(file.path.name) and ledger.launch_of(file).number == number:
+                    self.written.add(self.name_of(file.path))
+        names = group.allgather_object(list(self.written))
+        writers = ledger.writers | count_writers({e: set(names[e]) for e in self.disks.keepers})
         if self.disks.is_keeper and writers != ledger.writers:
             ledger.writers = writers
             with contextlib.suppress(OSError):  # a full disk must not end the training

@@ -1,8 +1,8 @@
 """Finds the saves that lack a shard, also if the disk that had it is gone.
 
 The remaining disks cannot tell from their own files that another had shards. So while the script
-runs, a *census* counts the *writers* of each kind of file: the disks with a file of that kind whose
-name no other disk has. Every disk's ledger keeps the counts. survey.py defines stores and kinds.
+runs, a *census* finds the *writers* of each kind of file: the disks that write it, unless they
+write the same names. Every disk's ledger keeps the result. survey.py defines stores and kinds.
 """
 
 from __future__ import annotations
@@ -11,24 +11,35 @@ import collections
 import itertools
 import re
 from pathlib import Path
+from typing import NamedTuple
 
 from .contents import STATE_SUFFIX
 from .layout import without_numbers
 from .ledger import Launch
-from .survey import Files, Store
+from .survey import Files, Listed, Store
 
 EVERY_DISK = 1 << 30  # as a number of writers; the next launch may have more disks
 # Trainer and Accelerate save these on each rank, but resume without them.
-OPTIONAL = re.compile(r"/(rng_state_\.pth|random_states_\.pkl)$")
+OPTIONAL = re.compile(r"(^|/)(rng_state_\.pth|random_states_\.pkl)$")
 
 
-def count_writers(listings: list[list[str]]) -> dict[str, int]:
-    """Returns the writers of each kind, from the names that one launch has written on each disk."""
-    holders = collections.Counter(itertools.chain(*listings))
-    own = ({without_numbers(name) for name in each if holders[name] == 1} for each in listings)
-    counts = collections.Counter(itertools.chain(*own))
-    kinds = map(without_numbers, holders)
-    return {each: EVERY_DISK if counts[each] == len(listings) else counts[each] for each in kinds}
+class Writers(NamedTuple):
+    disks: int  # 0 if any one disk has all that is needed
+    first: int = 0  # the keeper of the first one
+
+
+def count_writers(written: dict[int, set[str]]) -> dict[str, Writers]:
+    """Returns the writers of each kind, from the names that a launch has written, by keeper."""
+    holders = collections.Counter(itertools.chain(*written.values()))
+    replicated = {without_numbers(name) for name, count in holders.items() if count > 1}
+    keepers = collections.defaultdict(list)
+    for keeper, names in written.items():
+        for kind in set(map(without_numbers, names)) - replicated:
+            keepers[kind].append(keeper)
+    return dict.fromkeys(replicated, Writers(0)) | {
+        kind: Writers(EVERY_DISK if len(each) == len(written) else len(each), each[0])
+        for kind, each in keepers.items()
+    }
 
 
 class Shards:
@@ -38,9 +49,9 @@ class Shards:
         self.stores = stores
         self.writers = self._evident_writers()
         for store in sorted(stores, key=lambda each: each.joined):  # the latest census prevails
-            self.writers |= store.writers
+            self.writers |= {kind: Writers(*each) for kind, each in store.writers.items()}
 
-    def _evident_writers(self) -> dict[str, int]:
+    def _evident_writers(self) -> dict[str, Writers]:
         """Returns the kinds that are sharded by their looks, in case no census has counted them.
 
         Either two disks have put different files of the kind in one save, or its name suggests a
@@ -56,28 +67,53 @@ class Shards:
             differs = any(a.isdisjoint(b) for a, b in itertools.combinations(writers.values(), 2))
             has_others = any(each.keeper or self.has_lost_disk(each) for each in writers)
             if differs or (has_others and re.search("rank|shard", Path(kind).name)):
-                found[kind] = EVERY_DISK
+                found[kind] = Writers(EVERY_DISK)
         return found
 
-    def has_lost_disk(self, launch: Launch) -> bool:
-        """Returns whether this was the last launch of some disks, and its others are absent."""
-        present = sum(each.joined == launch.number for each in self.stores[::2])  # without mirrors
-        return 0 < present < launch.disks
+    def _keepers_left(self, launch: Launch) -> set[int]:
+        """Returns the keepers that the present disks had in this launch."""
+        joined = (each for store in self.stores for each in store.launches)
+        return {each.keeper for each in joined if each.number == launch.number}
 
-    def missing_in_directory(self, files: Files) -> str:
+    def has_lost_disk(self, launch: Launch) -> bool:
+        """Returns whether some disks of this launch are present, and others are not."""
+        return 0 < len(self._keepers_left(launch)) < launch.disks
+
+    def missing_in_directory(self, name: str, files: Files) -> str:
         """Describes a file of this save that is whole in no store, or returns ""."""
         indexed = [str(Path(path).with_name(e)) for path, v in files.items() for e in v.shards]
         for path in indexed or files:
             if path not in files or files[path].is_damaged:
                 return Path(path).name
-        return "" if indexed else self._missing_writer(files)
+        return self._lost_kind(name, files) or ("" if indexed else self._missing_writer(files))
 
-    def missing_next_to(self, files: Files) -> str:
-        """Describes a missing shard of a save that has no directory of its own, or returns "".
-        Its shards are among the files of the same kinds that the same launch has written."""
-        own = {(without_numbers(path), each.launch.number) for path, each in files.items()}
+    def _lost_kind(self, name: str, files: Files) -> str:
+        """Describes a file that only a lost disk has written into this directory, or returns "".
+        The copy of an earlier launch does not replace it."""
+        launch = max((each.launch for each in files.values()), default=Launch())
+        if not self.has_lost_disk(launch):
+            return ""
+        own = {
+            without_numbers(path): each.launch.keeper
+            for path, each in files.items()
+            if each.launch.number == launch.number
+        }
+        left = {*self._keepers_left(launch), *own.values()}  # a save is only ever copied whole
+        prefix = "" if name == "." else without_numbers(name + "/")
+        for kind, writers in self.writers.items():
+            is_lost = writers.disks == 1 and writers.first not in left and kind not in own
+            if is_lost and kind.startswith(prefix) and not OPTIONAL.search(kind):
+                return f"a file like {Path(kind).name}"
+        return ""
+
+    def missing_next_to(self, save: Listed) -> str:
+        """Describes a lost shard of a save that has no directory of its own, or returns "". Its
+        shards are among the files of the same kinds that the same launch has written."""
+        if not self.has_lost_disk(save.launch):
+            return ""
+        own = {(without_numbers(path), each.launch.number) for path, each in save.files.items()}
         listed = (each for store in self.stores for each in store.saves.values())
-        everything = (each for save in listed for each in save.files.items())
+        everything = (item for each in listed for item in each.files.items())
         return self._missing_writer(
             {k: v for k, v in everything if (without_numbers(k), v.launch.number) in own}
         )
@@ -88,7 +124,7 @@ class Shards:
         for path, each in files.items():
             origins[without_numbers(path)].add(each.launch)
         for kind, launches in origins.items():
-            needed = min(self.writers.get(kind, 1), max(launches).disks)
+            needed = min(self.writers.get(kind, Writers(0)).disks, max(launches).disks)
             if len(launches) < needed and not OPTIONAL.search(kind):
                 return "the shard of a host"
         return ""

@@ -11,7 +11,7 @@ import os
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from . import contents
 from .assessment import Grade, assess
@@ -62,9 +62,14 @@ class Listed(NamedTuple):
 class Store:
     """The listing of one store."""
 
-    joined: int  # the number of the last launch in which its disk has taken part
-    writers: dict[str, int]  # those of its ledger
+    launches: list[Launch]  # in which its disk has taken part, or one unknown launch
+    writers: dict[str, Any]  # those of its ledger
     saves: dict[str, Listed] = field(default_factory=dict)
+
+    @property
+    def joined(self) -> int:
+        """Returns the number of its disk's last launch."""
+        return self.launches[-1].number
 
     def add(self, name: str, candidate: Candidate, ledger: Ledger, keeper: int) -> None:
         """Lists a candidate, with the logs and configurations in it that the finder ignores."""
