@@ -139,8 +139,9 @@ Row row_of(const Study& study, const Curve& curve, const Point& reference, const
   return row;
 }
 
-/// Sets the bus bandwidth, and that of the simulated or calibrated link (largest message, all its ranks).
-/// The calibration does not apply to a variant that changes the transport or the device.
+/// Sets the bus bandwidth, and that of the simulated or calibrated link. The calibration has timed one rank's
+/// (bytes, seconds) while `sharing` ranks used the link, and its last message is the largest.
+/// It does not apply to a variant that changes the transport or the device.
 void add_bandwidth(const Study& study, Row& row) {
   const Point& point = *row.point;
   if (point.ranks == 1) return;

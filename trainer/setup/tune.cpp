@@ -131,10 +131,10 @@ std::vector<comm::LevelCost> level_costs(const TuneRun& run, comm::CompressionOp
                                          bool has_own_optimizer) {
   const bool needs_8_bits = has_own_optimizer || run.config.untracked().part_name("optimizer") == "muon";
   const SlotLayout& layout = run.replica.store().layout();
-  const int ranks = std::max(run.world.size(), 2);
+  const int ranks = std::max(run.world.size(), 2);  // one rank sends nothing, and has no ratio
   std::vector<comm::LevelCost> levels(1);
   for (const char* name : std::span(comm::kAutoLevels).subspan(1, needs_8_bits ? 1 : 2)) {
-    options.name = name, options.exact_steps = 0;
+    options.name = name, options.exact_steps = 0;  // the ratio of a step after the warm-up
     std::array cost_s{comm::compressor_cost(name, ranks, run.replica.device()).seconds_per_value};
     take_least(run, cost_s);
     levels.push_back({1 / comm::compression_ratio(layout, ranks, options),

@@ -459,7 +459,8 @@ def gloo_creator() -> Callable[[Any, Any], Any] | None:
 
 
 def gloo_device(interface: str, address: str) -> Any:
-    """Returns a device of Gloo that listens on the interface, or else on the address."""
+    """Returns a Gloo device, whose port and thread several groups can share. It listens on the
+    network interface with this name, or on the address if that is empty."""
     gloo: Any = dist.ProcessGroupGloo
     return gloo.create_device(**({"interface": interface} if interface else {"hostname": address}))
 

@@ -114,6 +114,7 @@ def redirect_reads(copies: dict[Path, Path]) -> None:
             current.get(identity(file), file) if reads else file, mode, *arguments, **options
         )
 
-    current = {identity(path): copy for path, copy in copies.items() if path.exists()}
+    current = {identity(path): copy for path, copy in copies.items()}
+    current.pop(None, None)  # files that do not exist
     for name in patches.READING_FUNCTIONS:
         patches.wrap(name, load if name == "torch.load" else open_file)
