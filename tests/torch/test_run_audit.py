@@ -147,9 +147,9 @@ def test_rule_with_different_deltas_continues_with_equal_replicas(scripts):
 @pytest.mark.parametrize("route", ROUTES)
 def test_auto_keeps_small_gradients_beside_large_ones(scripts, route):
     scripts.write(CLIMBS, UNITS)
-    # Without a running RMS, the small gradients are lost until three windows of 6 steps agree.
+    # Without a running RMS, the small gradients are lost for 20 steps, until three windows agree.
     bound = (
-        loss_of(scripts, [], route, 132)
+        loss_of(scripts, [], route, 130)
         if route == "fsdp"
         else 1.1 * loss_of(scripts, [], route, 150)
     )

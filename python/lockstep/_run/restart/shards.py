@@ -90,7 +90,9 @@ class Shards:
     def _lost_kind(self, name: str, files: Files) -> str:
         """Describes a file that only a lost disk has written into this directory, or returns "".
         The copy of an earlier launch does not replace it."""
-        launch = max((each.launch for each in files.values()), default=Launch())
+        # A file of another kind was added after the launch, so it does not date the save.
+        known = (each for path, each in files.items() if without_numbers(path) in self.writers)
+        launch = max((each.launch for each in known), default=Launch())
         if not self.has_lost_disk(launch):
             return ""
         own = {
