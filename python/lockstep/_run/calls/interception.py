@@ -150,8 +150,7 @@ class Interception(Observer):
         marks, context = self.marks, self.context
         marks.steps, marks.events, marks.has_gradients = marks.steps + 1, marks.events + 1, False
         self.in_flight.clear()
-        served = {lane.group for lane in self.lanes.values() if lane is not None and lane.is_on}
-        self.order.latest = {key: each for key, each in self.order.latest.items() if key in served}
+        self.order.keep(self.lanes.values())
         is_changed = any(each.plan.label for each in context.averages)
         is_changed = is_changed or any(each.is_on for each in context.gathers)
         # The bottleneck report reads the ledger at powers of two, so the steps before those count.

@@ -8,9 +8,11 @@ backend, it first waits for the last call of the previous one.
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterable
 from typing import Any
 
 from ..distributed.worker import NAME as WORKER_NAME
+from .lane import Lane
 
 BACKEND = "backend"  # the executor of the calls that no lane serves
 
@@ -22,6 +24,11 @@ class Order:
 
     def note(self, group: Any, executor: object, work: Any) -> None:
         self.latest[group] = executor, work
+
+    def keep(self, lanes: Iterable[Lane | None]) -> None:
+        """Forgets the groups of which no lane is on, because a Work holds its tensors."""
+        served = {each.group for each in lanes if each is not None and each.is_on}
+        self.latest = {group: each for group, each in self.latest.items() if group in served}
 
     def follow(self, group: Any, executor: object = BACKEND) -> None:
         """Lets the caller, or its stream, wait for the group's last call of another executor. The

@@ -215,17 +215,17 @@ class Offers:
             # An optimizer's shard alone is no rival of the weights on another disk.
             rivals = (e for e in choice.examples if not all(map(is_companion, e.candidate.files)))
             offer.error, offer.doubts = error, [each.counters for each in rivals]
-        if broken := [each for each in choice.rejected if each in self.broken]:
-            self._refuse_search(offer, broken)
+        self._refuse_search(offer, choice)
         if path is not None:
             offer.name = offer.argument = GIVEN
             self._describe(offer, choice, root)
         return offer
 
-    def _refuse_search(self, offer: Offer, broken: list[Path]) -> None:
-        """Gives the offer an error if the script searches for its checkpoint, and would find one of
-        these. Unlike a save that a kill has cut short, they may bear the mark of a finished one."""
-        if self.needs_path:
+    def _refuse_search(self, offer: Offer, choice: Choice) -> None:
+        """Gives the offer an error if the script searches for its checkpoint, and would find a
+        broken one. Unlike a save that a kill has cut short, that may be marked as finished."""
+        broken = [each for each in choice.rejected if each in self.broken]
+        if self.needs_path or not broken:
             return
         problem = f"{shown(broken[0])} has lost a shard with the disk of another host"
         hint = "bring that disk back, or move the save away so that the script does not find it"
