@@ -96,8 +96,8 @@ function(lockstep_embed_scripts header namespace)
   include_directories(${CMAKE_CURRENT_BINARY_DIR})
 endfunction()
 
-# Allows fused multiply-add in a source whose time goes into long dot products. All CPUs with wide vectors round these alike,
-# unless g++ follows its default of not fusing some accumulations with AVX2, which it fuses with AVX-512.
+# Allows fused multiply-add in a source whose time goes into long dot products. All CPUs with wide vectors round these alike.
+# By default, g++ would not fuse a loop with a single accumulator, so a last row could round differently from the others.
 function(lockstep_allow_fma source)
   set(options -ffp-contract=fast $<$<CXX_COMPILER_ID:GNU>:--param=avoid-fma-max-bits=0>)
   set_source_files_properties(${source} PROPERTIES COMPILE_OPTIONS "${options}" SKIP_PRECOMPILE_HEADERS ON)

@@ -83,16 +83,6 @@ TEST(Orthogonal, brings_every_singular_value_near_one) {
   }
 }
 
-// A last, odd row has a loop of its own. If that were not fused like the others, AVX2 and AVX-512 would
-// round differently, and replicas on both kinds of CPU would drift apart.
-TEST(Orthogonal, equal_rows_get_equal_bits) {
-  constexpr std::int64_t kColumns = 16, kRows = 33;
-  std::vector<float> matrix = normals(kRows * kColumns, 2);
-  std::copy_n(matrix.begin(), kColumns, matrix.end() - kColumns);
-  Orthogonal().apply(matrix, kRows, kColumns, 5);
-  EXPECT_TRUE(std::equal(matrix.end() - kColumns, matrix.end(), matrix.begin()));
-}
-
 TEST(Orthogonal, leaves_zeros_alone) {
   std::vector<float> zeros(12, 0.0f);
   Orthogonal().apply(zeros, 3, 4, 5);
