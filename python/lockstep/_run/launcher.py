@@ -273,13 +273,14 @@ class Launcher:
         """Collective. Exchanges stop requests and statistics until the script has ended
         everywhere."""
         while True:
-            flags = self.hangs.is_blocked, self.nonfinite.is_bad, self.restart.is_census_due()
+            census, saved_step = self.restart.census, self.restart.saved_step
+            flags = self.hangs.is_blocked, self.nonfinite.is_bad, census.is_due(saved_step)
             counts = self.stop.exchange(self.ended.is_set(), *flags, *self.usage.flags())
             ended, bad_ranks, is_census_due, *saving = counts
             if ended == self.ranks:
                 break
             if is_census_due:
-                self.restart.take_census()
+                census.take(self.groups.control, saved_step)
             self.hangs.some_ended = ended > 0
             self.log.exchange(self.groups.control)
             self.monitor.exchange()

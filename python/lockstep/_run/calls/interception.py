@@ -242,8 +242,7 @@ class Interception(Observer):
             with self.context.groups.own_traffic():
                 lane.enter(call)
                 if lane.is_on:
-                    self.order.latest.setdefault(call.group, (lane, None))
-                    self.order.follow(call.group, lane)
+                    self.order.enter(lane)
                 work = lane.serve(call) if lane.calls >= lane.wakes else None
             self.in_flight.add((lane, call.device))
             if work is not None and call.is_async:

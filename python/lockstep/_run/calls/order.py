@@ -25,6 +25,11 @@ class Order:
     def note(self, group: Any, executor: object, work: Any) -> None:
         self.latest[group] = executor, work
 
+    def enter(self, lane: Lane) -> None:
+        """Precedes each call of a lane that is on. From the first one, its group is ordered."""
+        self.latest.setdefault(lane.group, (lane, None))
+        self.follow(lane.group, lane)
+
     def keep(self, lanes: Iterable[Lane | None]) -> None:
         """Forgets the groups of which no lane is on, because a Work holds its tensors."""
         served = {each.group for each in lanes if each is not None and each.is_on}

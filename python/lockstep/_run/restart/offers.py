@@ -15,7 +15,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from ..._base.group import Group
 from ..._base.library import CHECKPOINT, LockstepError
 from ..._base.run_files import COPIES_DIRECTORY, LEDGER_FILE
 from ..disks import Disks
@@ -23,16 +22,14 @@ from ..options import Options
 from ..run_directory import RunDirectory
 from .arrivals import Arrivals
 from .comparison import Order, order_of
-from .contents import STATE_SUFFIX
 from .finder import Choice, Finder
 from .layout import Candidate, Place, candidate_at, is_companion, shown
 from .ledger import Launch, Ledger
-from .listing import Listing
 from .origin import origin_warnings
 from .record import Record, records_beside
 from .resumption import SCRATCH, apply_start_from, resume_path
 from .saves import now
-from .shards import Shards, count_writers
+from .shards import Shards
 from .survey import Listed, Store, whole
 
 GIVEN = "<start-from>"  # begins the names of the files at the path of --start-from
@@ -101,7 +98,6 @@ class Offers:
         self.last_run = "" if self.applies_start_from else max(runs)
         self.shards = Shards(self.stores)
         self.broken: dict[Path, Listed] = {}  # the saves that have lost a shard with its disk
-        self.written: set[str] = set()  # this launch's files on this disk, also the removed ones
 
     def _report(self) -> Any:
         """Reads this disk's records. Returns what the other ranks need of it, or the error."""
@@ -319,22 +315,3 @@ class Offers:
         if self.applies_start_from and (failure := disks.first_failure(failure)):
             hint = "free some space, or choose another directory with --run-dir"
             raise LockstepError(failure, hint, CHECKPOINT)
-
-    def take_census(self, group: Group) -> None:
-        """Collective. Records on each disk which kinds of files this launch has sharded so far. It
-        opens no file, and a supervising thread may call it."""
-        if not (self.resumes and self.disks.are_separate):
-            return
-        ledger, place = self.ledger, self.place
-        if self.disks.is_keeper:
-            number = Launch(*ledger.launches[-1][1]).number
-            sources = place.candidates() if place.is_pattern else [Listing(place.path)]
-            for file in (file for each in sources for file in each.files):
-                if STATE_SUFFIX.search(file.path.name) and ledger.launch_of(file).number == number:
-                    self.written.add(self.name_of(file.path))
-        names = group.allgather_object(list(self.written))
-        writers = ledger.writers | count_writers({e: set(names[e]) for e in self.disks.keepers})
-        if self.disks.is_keeper and writers != ledger.writers:
-            ledger.writers = writers
-            with contextlib.suppress(OSError):  # a full disk must not end the training
-                ledger.write(self.file)

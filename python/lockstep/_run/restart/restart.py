@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import time
 from collections import deque
 from pathlib import Path
 
@@ -22,13 +21,14 @@ from ..observers import Observer, Observers
 from ..options import Options
 from ..run_directory import RunDirectory
 from ..supervision.stop import Stop
+from .census import Census
 from .copies import Copies
 from .finder import Finder
 from .layout import Place
 from .offers import Offers
 from .origin import FOR_A_NEW_EXPERIMENT
 from .record import Record, Save
-from .recorder import SHARE_AFTER_SAVES, Recorder
+from .recorder import Recorder
 from .repeats import Repeats
 from .saves import Saves
 
@@ -53,8 +53,6 @@ class Restart(Observer):
         self.first_progress = 0  # Record.progress before the script starts
         # The path and the size in bytes of the latest save, which another thread takes from here.
         self.new_saves: deque[tuple[str, int]] = deque(maxlen=1)
-        self.counted_save: object = None  # the step of the latest save at the last census
-        self.next_census = 0.0
         try:
             record, self.added = self._begin()
         except LockstepError as error:
@@ -76,7 +74,8 @@ class Restart(Observer):
     def _begin(self) -> tuple[Record, list[str]]:
         """Collective. Brings the latest checkpoint to all disks, and returns the record of saves
         and the arguments to add. Raises LockstepError on all ranks if none can be chosen."""
-        self.offers = offers = Offers(self.options, self.directory, self.place)
+        offers = Offers(self.options, self.directory, self.place)
+        self.census = Census(offers)
         latest = offers.latest()
         offers.begin_launch(latest)
         for line in latest.lines:
@@ -93,22 +92,15 @@ class Restart(Observer):
     def _arguments(self, path: Path) -> list[str]:
         return [each.replace("{checkpoint}", str(path)) for each in self.options.on_restart]
 
-    def is_census_due(self) -> bool:
-        """Returns whether rank 0 has recorded a save since the last census of shards.py."""
-        step = self.recorder.status.get("step") if self.recorder else None
-        return step != self.counted_save and time.monotonic() >= self.next_census
-
-    def take_census(self) -> None:
-        """Collective, in a round of supervision in which it is due on any rank."""
-        began = time.monotonic()
-        self.counted_save = self.recorder.status.get("step") if self.recorder else None
-        self.offers.take_census(self.directory.groups.control)
-        self.next_census = began + (time.monotonic() - began) / SHARE_AFTER_SAVES
+    @property
+    def saved_step(self) -> object:
+        """Returns the step of this launch's latest recorded save on rank 0, and otherwise None."""
+        return self.recorder.status.get("step") if self.recorder else None
 
     def hand_over(self, reason: str) -> None:
         """Collective, after the script. After a stop, copies the latest checkpoint to the other
         disks, as a host may not come back. mpirun and Slurm would not leave the time for that."""
-        self.offers.take_census(self.world)
+        self.census.take(self.world, self.saved_step)
         if job.hosts is None or reason not in ("SIGTERM", "SIGUSR1"):
             return
         if self.recorder is not None:
