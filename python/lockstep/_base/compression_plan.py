@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 # The single steps of these are meant to be far off. An own compressor may be one of that kind.
 FAR_OFF = ("topk", "shared_topk", "random_k", "ef_sign", "sign_vote", "own")
+NEED_SHAPES = {"powersgd", "own"}  # the other compressors take a tensor as flat values
 # The largest squared error of a working exchange, relative to the mean square of a tensor. That of
 # int4 is about 0.04, and error feedback triples it.
 ERROR_BOUNDS = {"none": 0.02, "bf16": 0.02, "fp16": 0.02, "int8": 0.02, "int4": 0.1}
@@ -72,7 +73,7 @@ class CompressionPlan(NamedTuple):
     def suits_any_layout(self) -> bool:
         """Returns whether all compressors run on the gradients' device, and ignore their shapes."""
         names = {*(self.levels or [self.name]), *(name for _, name in self.rules)}
-        return names <= self.on_device.keys() - {"powersgd", "own"}
+        return names <= self.on_device.keys() - NEED_SHAPES
 
     def share(self, tensors: Mapping[str, Tensor], width: int) -> tuple[float, int]:
         """Returns the share of the bytes that the levels of `auto` send for these tensors, and the

@@ -50,7 +50,8 @@ class Step:
             probe = [statistics.median(latencies_s), bulk_s, min(halves_s)]
         if self.sizes:
             wait_s = sum(_seconds(*each) for each in self.waits)
-            overlap_s = _seconds(self.first_bucket, self.ended) if self.first_bucket else 0
+            arrived = self.waits[-1][1] if self.waits else self.ended
+            overlap_s = max(_seconds(self.first_bucket, arrived), 0) if self.first_bucket else 0
             last_share = self.sizes[-1] / max(sum(self.sizes), 1) if overlap_s else 1
             hidden_s = max(overlap_s - wait_s, 0)  # the computation that overlaps the transfers
             step = [wait_s, _seconds(self.began, self.ended), hidden_s, last_share]
@@ -58,11 +59,13 @@ class Step:
 
 
 class StepClock:
-    """Does nothing unless `is_on`. The current stream must be the compute stream."""
+    """Does nothing unless `is_on`. All marks are on the compute stream, so a block that waits on
+    another stream counts only as far as it delays the computation."""
 
     def __init__(self, is_on: bool) -> None:
         self.is_on = is_on
         self.device = torch.device("cpu")
+        self.stream: Any = None  # the compute stream, unless it is always the current one
         self.step = Step()
         self.ended: list[Step] = []
         self.width = 4  # the bytes of a gradient value
@@ -71,8 +74,11 @@ class StepClock:
     def _mark(self) -> Any:
         if self.device.type != "cuda":
             return time.monotonic()
-        event = torch.cuda.Event(enable_timing=True)
-        return torch.cuda.current_stream(self.device).record_event(event)
+        return self._compute_stream().record_event(torch.cuda.Event(enable_timing=True))
+
+    def _compute_stream(self) -> Any:
+        is_known = self.stream is not None and self.stream.device == self.device
+        return self.stream if is_known else torch.cuda.current_stream(self.device)
 
     def _start(self, device: torch.device) -> bool:
         """Returns whether the step is timed. A first step begins with its exchange."""
@@ -122,6 +128,11 @@ class StepClock:
         """Collective. Times an exact all-reduce of about this share of a step's bytes."""
         if not self.bytes:
             return
+        is_gpu = self.device.type == "cuda"
+        with torch.cuda.stream(self._compute_stream()) if is_gpu else contextlib.nullcontext():
+            self._probe(share, all_reduce)
+
+    def _probe(self, share: float, all_reduce: AllReduce) -> None:
         size = min(max(int(share * self.bytes) // 4, 1), LARGEST_PROBE_BYTES // 4)  # in fp32
         values, step = torch.zeros(size, dtype=torch.float32, device=self.device), self.step
         # The first one aligns the ranks, and uses up the burst of a token bucket. One delayed
@@ -140,7 +151,7 @@ class StepClock:
         times: list[list[float]] = []
         for step in self.ended:
             marks = step.began, *(each for pair in step.waits for each in pair), step.ended
-            for mark in marks:  # a script's own collectives use any stream
+            for mark in marks:
                 if isinstance(mark, torch.cuda.Event) and not mark.query():
                     if not waits:
                         return times

@@ -29,7 +29,7 @@ DDP_JOINED = f"{DDP}._sync_final_model"
 FSDP = "torch.distributed.fsdp"
 FSDP_START = f"{FSDP}._fully_shard._fsdp_state.FSDPState._lazy_init"
 FSDP_REDUCE = f"{FSDP}._fully_shard._fsdp_param_group.foreach_reduce"
-STREAM_WAIT = "torch.cuda.Stream.wait_event"
+STREAM_WAIT = "torch.cuda.Event.wait"  # Stream.wait_event() and wait_stream() call it
 FILE_FUNCTIONS = (
     *(
         f"{module}.{name}"
@@ -70,6 +70,10 @@ BATCH_START, BATCH_END = f"{GROUP}._start_coalescing", f"{GROUP}._end_coalescing
 WAITS = "torch.distributed.Work.wait", "torch._C.Future.wait"
 BARRIER = f"{GROUP}.barrier"
 DEVICE_WAITS = "torch.cuda.synchronize", "torch.accelerator.synchronize"
+GPU_WAITS = (
+    *(STREAM_WAIT, "torch.cuda.Event.synchronize"),
+    *("torch.cuda.Stream.synchronize", "torch.cuda.synchronize"),
+)
 
 
 class Patch(NamedTuple):
@@ -183,8 +187,8 @@ SUPERVISING = (
         "the parameters of each reduce-scatter, and replaces the mesh.",
     ),
     Patch(
-        (STREAM_WAIT,),
-        "Only with `compress.name=auto` and FSDP2: times the waits of a GPU's compute stream.",
+        GPU_WAITS,
+        "Only with `auto`: times the waits of a GPU's compute stream.",
     ),
     Patch(
         (

@@ -37,10 +37,19 @@ class Receiver(Protocol):
     def waiting(self) -> Any: ...
 
 
-def _output(collective: str, source: Tensor, ranks: int) -> Tensor:
-    """Returns an empty tensor with the shape of the collective's result for this input."""
-    rows = {ALL_GATHER: lambda n: n * ranks, REDUCE_SCATTER: lambda n: n // ranks}.get(collective)
-    return source.new_empty((rows(len(source)), *source.shape[1:]) if rows else source.shape)
+def _output_view(collective: str, source: Tensor, ranks: int) -> Tensor:
+    """Returns a stand-in with the shape of the collective's result for this input. It repeats one
+    value of the input, so it takes no memory."""
+    rows = {ALL_GATHER: len(source) * ranks, REDUCE_SCATTER: len(source) // ranks}
+    shape = rows.get(collective, len(source)), *source.shape[1:]
+    return source.detach().as_strided(shape, [0] * source.ndim)
+
+
+def _free_and_call(tensors: list[Tensor], backend: Any) -> Any:
+    """Frees the outputs that a lane has not used, before the backend allocates its own."""
+    for each in tensors:
+        each.untyped_storage().resize_(0)
+    return backend()
 
 
 def _call_of(
@@ -86,12 +95,16 @@ class Operators:
         is_known = inputs and all(is_plain(each) and each.ndim for each in inputs)
         if not (self.receiver.is_watching and is_known and group is not None):
             return backend()
-        outputs = inputs if name.endswith("_") else tensors_in(out)
-        outputs = outputs or [_output(collective, each, group.size()) for each in inputs]
+        given = inputs if name.endswith("_") else tensors_in(out)
+        outputs = given or [_output_view(collective, each, group.size()) for each in inputs]
         call, is_ordinary = _call_of(collective, group, inputs, outputs, arguments[1])
         lane = None
         if self.receiver.has_lanes and is_ordinary:
             lane = self.receiver.lane_of(group, collective, call.wholes)
+        if lane is not None and not given:
+            outputs = [each.new_empty(each.shape) for each in outputs]
+            call, _ = _call_of(collective, group, inputs, outputs, arguments[1])
+            backend = functools.partial(_free_and_call, outputs, backend)
         result = self.receiver.run(call, lane, backend)
         if not isinstance(result, torch.distributed.Work):
             return result

@@ -6,9 +6,9 @@ connection and through host memory, so that an asynchronous one overlaps with th
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import itertools
+import threading
 from collections.abc import Sequence
 from ctypes import byref, c_int64
 from typing import Any
@@ -20,8 +20,9 @@ from torch import Tensor
 from ..._base.auto_compression import EXACT, Choice
 from ..._base.library import call_private
 from ..._base.settings import without
-from ..distributed.backend import Work
 from ..distributed.context import Context
+from ..distributed.work import GpuWork, Work
+from ..distributed.worker import NAME as WORKER_NAME
 from ..distributed.worker import Entry, Task, Worker
 from .call import BROADCAST, Call
 from .copies import BLOCK, Copies, new_bytes
@@ -53,6 +54,21 @@ def _write_back(call: Call, rows: Sequence[Sequence[Tensor]]) -> None:
     for whole, own in zip(call.wholes, zip(*rows)):
         if isinstance(whole, Tensor) and not whole.is_contiguous():
             whole.data.copy_(torch.cat(own).view(whole.shape))
+
+
+def _run_on_gpu(task: Task, ready: Any, work: GpuWork) -> None:
+    """Runs a task on the stream of its Work, after the event `ready`, and waits for the GPU.
+
+    The current device belongs to the thread. A new thread has GPU 0, where leaving the stream's
+    block would create a context.
+    """
+    if threading.current_thread().name == WORKER_NAME:
+        torch.cuda.set_device(work.stream.device)
+    with torch.cuda.stream(work.stream):
+        work.stream.wait_event(ready)
+        task()
+    work.record_end()
+    work.stream.synchronize()  # the script may free its tensors once the Work is complete
 
 
 class Gathers(Lane):
@@ -102,8 +118,7 @@ class Gathers(Lane):
         own = int(MEMORY_SHARE * max(free.value, 0)) // claims
         self.copies.room = min(self.deciders.gather_integers(own, "room for copies"))
 
-    def _submit(self, task: Task, outputs: list[Tensor], is_async: bool) -> Work:
-        work = Work(0)
+    def _submit(self, task: Task, work: Work, outputs: list[Tensor], is_async: bool) -> Work:
         self.worker.submit(Entry(task, outputs, work.source, False), is_async, None)
         return work
 
@@ -114,7 +129,7 @@ class Gathers(Lane):
         assert self.choice is not None
         was_on, copies = self.is_on, self.copies
         with self.waiting(self.device):
-            self._submit(lambda: None, [], False).wait()  # for the earlier calls
+            self._submit(lambda: None, Work(0), [], False).wait()  # for the earlier calls
         is_filled = self.rounds_on >= FILLING_ROUNDS
         if is_filled:
             sent, exact = self.deciders.sum_floats([self.sent, self.exact], "changes")
@@ -150,6 +165,7 @@ class Gathers(Lane):
         if self.choice is None:
             return None
         self.device = call.device
+        self.note_overlap(call)
         self.choice.clock.add(*call.tensors, share=0.5)
         self.exact += call.exact_bytes
         self.values += sum(each.numel() for each in call.tensors) / len(self.members)
@@ -157,34 +173,30 @@ class Gathers(Lane):
         is_first, self.has_begun = call.device.type == "cuda" and not self.has_begun, self.is_on
         if is_first or not (self.is_on and call.is_regular):
             return None
-        ready = None
+        task, work = functools.partial(self._gather, call, self.marks.events), Work(0)
         if call.device.type == "cuda":
             self.stream = self.stream or torch.cuda.Stream(call.device)
             ready = torch.cuda.current_stream(call.device).record_event()
-        task = functools.partial(self._gather, call, ready, self.marks.events)
+            work = GpuWork(self.stream)
+            task = functools.partial(_run_on_gpu, task, ready, work)
         with self.waiting(call.device):
-            return self._submit(task, call.tensors, call.is_async)
+            return self._submit(task, work, call.tensors, call.is_async)
 
-    def _gather(self, call: Call, ready: Any, event: int) -> None:
-        """Collective, on the lane's thread. Ends once the results are in the caller's tensors."""
+    def _gather(self, call: Call, event: int) -> None:
+        """Collective, on the lane's thread. Copies the results into the caller's tensors."""
         rank, ranks, before = self.group.rank(), len(self.members), self.copies.sent
-        with torch.cuda.stream(self.stream) if ready else contextlib.nullcontext():
-            if ready:
-                self.stream.wait_event(ready)
-            rows = list(zip(*map(call.rows, range(len(call.wholes)))))
-            if call.collective == BROADCAST:
-                rows = [rows[0] if each == call.root else () for each in range(ranks)]
-            sizes = [_layout(each)[1] for each in rows]
-            data = new_bytes(sizes[rank]).zero_()
-            for view, part in zip(_views(data, rows[rank]), call.parts):
-                view.view(part.shape).copy_(part)
-            width = 4 if max(call.parts, key=lambda each: each.nbytes).itemsize >= 4 else 2
-            for source, shared in self.copies.share(data, sizes, width, event).items():
-                for row, view in zip(rows[source], _views(shared, rows[source])):
-                    row.copy_(view)
-            _write_back(call, rows)
-            if ready:
-                self.stream.synchronize()
+        rows = list(zip(*map(call.rows, range(len(call.wholes)))))
+        if call.collective == BROADCAST:
+            rows = [rows[0] if each == call.root else () for each in range(ranks)]
+        sizes = [_layout(each)[1] for each in rows]
+        data = new_bytes(sizes[rank]).zero_()
+        for view, part in zip(_views(data, rows[rank]), call.parts):
+            view.view(part.shape).copy_(part)
+        width = 4 if max(call.parts, key=lambda each: each.nbytes).itemsize >= 4 else 2
+        for source, shared in self.copies.share(data, sizes, width, event).items():
+            for row, view in zip(rows[source], _views(shared, rows[source])):
+                row.copy_(view)
+        _write_back(call, rows)
         # In a ring, a rank sends as much as its node does. Here, the ranks of a node divide that.
         senders = 1 if call.collective == BROADCAST else len(self.copies.neighbours)
         call.entry.counted += senders * (self.copies.sent - before)

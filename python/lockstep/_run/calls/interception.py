@@ -126,6 +126,10 @@ class Interception(Observer):
         patches.wrap(patches.BROADCAST_BUFFERS, self._broadcast_buffers, torch_private.uncompiled)
         patches.precede(patches.DDP_PASS, self._count_ddp, torch_private.uncompiled)
         patches.wrap("torch.autograd.backward", self.passes.backward, torch_private.uncompiled)
+        if self.has_lanes and (plan.levels or options.lossless == "auto"):
+            # These come first, because _complete_all() would do nothing inside a timed wait.
+            for name in patches.GPU_WAITS:
+                patches.wrap(name, self._time_wait, torch_private.uncompiled)
         if self.has_lanes:
             self.operators.register()
             patches.precede(patches.BATCH_START, lambda group, *_: self.batching.add(group))
@@ -149,6 +153,9 @@ class Interception(Observer):
         setting has changed the traffic, and otherwise only the first ones and a few samples."""
         marks, context = self.marks, self.context
         marks.steps, marks.events, marks.has_gradients = marks.steps + 1, marks.events + 1, False
+        for _, device in self.in_flight:
+            if device.type == "cuda":
+                marks.stream = torch.cuda.current_stream(device)
         self.in_flight.clear()
         self.order.keep(self.lanes.values())
         is_changed = any(each.plan.label for each in context.averages)
@@ -325,21 +332,26 @@ class Interception(Observer):
 
     @contextlib.contextmanager
     def waiting(self) -> Iterator[None]:
-        """Times a wait for the lanes that may have a call in flight."""
+        """Times a wait for the lanes that may have a call in flight. On a GPU, it counts only as
+        far as the compute stream stands still."""
         with contextlib.ExitStack() as timers:
             for lane, device in list(self.in_flight) if self.is_watching else ():
                 timers.enter_context(lane.waiting(device))
             timers.enter_context(self.context.groups.own_traffic())
             yield
 
+    def _time_wait(self, wait: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+        """Calls a function that waits, and times that for `auto`."""
+        if not (self.in_flight and _is_training_thread()):
+            return wait(*arguments, **keywords)
+        with self.waiting():
+            return wait(*arguments, **keywords)
+
     def _wait(self, wait: Callable[..., Any]) -> Any:
         """Returns a replacement for the wait() of a Work or Future, which times it for `auto`."""
 
         @functools.wraps(wait)
         def timed(*arguments: Any, **keywords: Any) -> Any:
-            if not self.in_flight:
-                return wait(*arguments, **keywords)
-            with self.waiting():
-                return wait(*arguments, **keywords)
+            return self._time_wait(wait, *arguments, **keywords)
 
         return torch_private.as_override(timed)

@@ -35,6 +35,7 @@ class Marks:
     passes: int = 0  # those that have begun
     events: int = 0  # the ends of steps, and the beginnings and ends of passes
     has_gradients: bool = False  # a pass has begun since the last step
+    stream: Any = None  # a GPU's compute stream: that which was current at the last step's end
 
 
 class Lane:
@@ -93,12 +94,21 @@ class Lane:
         """Times a block in which the caller waits for a call of this lane."""
         return self.choice.clock.waiting(device) if self.choice else contextlib.nullcontext()
 
+    def note_overlap(self, call: Call) -> None:
+        """Tells the clock if the computation continues during this call."""
+        is_gpu = call.device.type == "cuda"
+        is_aside = is_gpu and torch.cuda.current_stream(call.device) != self.marks.stream
+        if self.choice is not None and (call.is_async or is_aside):
+            self.choice.clock.overlap(call.device)
+
     def wake(self) -> None:
         """Collective. Begins the first round, or one after idle ones."""
         if self.choice is None:
             self.begin()
         else:
             self.choice.clock.resume()
+        assert self.choice is not None
+        self.choice.clock.stream = self.marks.stream
 
     @property
     def is_on(self) -> bool:

@@ -11,8 +11,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import fnmatch
-import functools
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import torch
@@ -22,9 +21,10 @@ from torch import Tensor
 from ..._base import torch_private
 from ..compression.average import Average
 from ..compression.encoding import Padded
+from ..compression.pieces import PIECE_VALUES, pieces_of
 from ..compression.reduce_scatter import reduce_columns
-from ..distributed.backend import Work
 from ..distributed.context import Context
+from ..distributed.work import GpuWork, Work
 from .call import REDUCE_SCATTER, Call
 from .lane import Lane, Marks
 from .ledger import NEGLIGIBLE
@@ -214,6 +214,7 @@ class Sums(Lane):
             return None
         self.last, self.last_step = call.tensors[0].new_empty(0), self.marks.steps
         self.values += sum(each.numel() for each in call.tensors)
+        self.note_overlap(call)
         average.add_transfer(*call.tensors)
         if not (average.levels.plan.label and _has_equal_rows(call) and call.is_regular):
             return None
@@ -274,12 +275,16 @@ class Sums(Lane):
 
     def _run(self, call: Call, average: Average, segments: Mapping[str, Segment]) -> Work:
         """Collective. Compresses the segments, and sums the rest exactly."""
-        before, work = average.ranks.sent, Work(0, call.device)
+        before = average.ranks.sent
         reduce = self._reduce_scatter if average.scatters else self._all_reduce
         with self._stream_for(call), torch.no_grad(), torch_private.without_autocast():
             with torch.inference_mode(call.parts[0].is_inference()):
                 reduce(call, average, segments, list(_gaps(call, segments)))
-            work.source.set_result(list(call.parts))
+        work = Work(0)
+        if call.device.type == "cuda":
+            work = GpuWork(self.stream)
+            work.record_end()
+        work.source.set_result(list(call.parts))
         for each in call.parts if self.provenance else ():  # a sum is no local gradient
             self.provenance.regions.write(each)  # type: ignore[union-attr]
         call.entry.counted += average.ranks.sent - before
@@ -288,24 +293,39 @@ class Sums(Lane):
     def _all_reduce(
         self, call: Call, average: Average, segments: Mapping[str, Segment], gaps: list[Segment]
     ) -> None:
-        """Collective. Averages the segments in place, while one exact all-reduce sums the gaps."""
+        """Collective. Averages the segments in place, while exact all-reduces sum the gaps."""
         flat = [each.data.view(-1) for each in call.parts]
         for index, (whole, part) in enumerate(zip(call.wholes, call.parts)):
             if whole is not part:  # a functional collective
                 flat[index].copy_(call.rows(index)[0].view(-1))
-        ranks, cut = average.ranks, functools.partial(_cut, flat)
-        if gaps:
-            exact = Padded(list(map(cut, gaps)), [each.stop - each.start for each in gaps])
-            sums = exact.flat()
-            call.entry.counted += ranks.scatter_bytes(2 * sums.nbytes)[0]
-            summing = dist.all_reduce(sums, group=self.group, async_op=True)
-        gradients = {name: cut(each) for name, each in segments.items()}
+        exact = [_cut(flat, each) for each in gaps]
+        pieces = list(pieces_of(list(map(len, exact)), PIECE_VALUES))
+        for piece in pieces:
+            values = [exact[each.tensor][each.values] for each in piece]
+            finish = self._start_exact_sum(call, average, values)
+            if piece is not pieces[-1]:  # the last one travels while the gradients are encoded
+                finish()
+        gradients = {name: _cut(flat, each) for name, each in segments.items()}
         average.send(gradients, complete=True)
         for each in () if call.averages else gradients.values():  # the call wants the sum
-            each.mul_(ranks.size)
-        if gaps:
+            each.mul_(average.ranks.size)
+        if pieces:
+            finish()
+
+    def _start_exact_sum(
+        self, call: Call, average: Average, tensors: list[Tensor]
+    ) -> Callable[[], None]:
+        """Collective. Starts one all-reduce of the tensors, and returns what writes its result."""
+        exact = Padded(tensors, list(map(len, tensors)))
+        sums = exact.flat()
+        call.entry.counted += average.ranks.scatter_bytes(2 * sums.nbytes)[0]
+        summing = dist.all_reduce(sums, group=self.group, async_op=True)
+
+        def finish() -> None:
             summing.wait()
-            exact.assign(sums.div_(ranks.size) if call.averages else sums)
+            exact.assign(sums.div_(average.ranks.size) if call.averages else sums)
+
+        return finish
 
     def _reduce_scatter(
         self, call: Call, average: Average, segments: Mapping[str, Segment], gaps: list[Segment]
@@ -316,8 +336,8 @@ class Sums(Lane):
             (each if isinstance(each, Tensor) else torch.stack([*each])).data.view(size, -1)
             for each in call.wholes
         ]
-        # The output may be a row of the input, which a later compressor still has to read.
-        flat = [torch.empty_like(each).view(-1) for each in call.parts]
+        # The output may be a row of the input. Each column is read before it is written.
+        flat = [each.data.view(-1) for each in call.parts]
         for name in segments.keys() - average.audit.compressors.keys():
             average.audit.include(name, self.shapes[name])
         columns = {**segments, **{str(each): each for each in gaps}}
@@ -325,8 +345,6 @@ class Sums(Lane):
         outputs = {name: _cut(flat, each) for name, each in columns.items()}
         average.meter.add_exact(sum(each.nbytes for each in wholes))
         reduce_columns(average, inputs, outputs, 1 / size if call.averages else 1.0)
-        for part, result in zip(call.parts, flat):
-            part.data.view(-1).copy_(result)
 
 
 def _has_equal_rows(call: Call) -> bool:

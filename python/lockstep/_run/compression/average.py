@@ -25,17 +25,16 @@ from ..._base.exchange import Exchange
 from ..calls.call import scatters_by_all_reduce
 from ..distributed.context import Context
 from ..distributed.ddp import CPU_BUCKET_MIB
-from . import device_exchange
+from . import device_exchange, memory
 from .accumulation import Increments
 from .codecs import Tensors
 from .device_exchange import CallExchange, DeviceExchange
 from .library_exchange import LibraryExchange, exclusively
-from .memory import lack_of_gpu_memory
 from .meter import Meter
 from .own_codec import OwnCodec
+from .pieces import PIECE_VALUES, SMALL_PIECE_VALUES
 from .ranks import Ranks
 
-SHARD_BUCKET_VALUES = 1 << 24  # bounds the temporary tensors of HSDP on a GPU
 MEASURED_STEPS = 3  # of an exchange, before the log has its share of the bytes
 REMEMBERED_STEPS = 20  # without accumulation, after which its memory is freed
 COMPRESSIBLE = (torch.float32, torch.bfloat16, torch.float16)
@@ -103,6 +102,9 @@ class Average:
         self.steps = 0  # of the current exchange
         self.sizes: dict[str, int] = {}  # the bytes of its tensors
         self.is_new = True
+        # The last check of the GPU's memory has followed an optimizer step, which allocates.
+        self.knows_peak = False
+        self.has_room = False  # for a reduce-scatter's usual pieces, on all GPUs
         self.counted: int | None = None  # the optimizer steps before the last exact pass
         self._check_shared_memory()
         self._update()
@@ -290,7 +292,7 @@ class Average:
             stored.keep_choice(self.key, self.choice.name, self.levels.limits.coarsest)
         if not self.levels.is_captured:
             self._update()
-            self._provide_memory(parameters, is_new=not (before.label and self.exchange))
+            self._provide_memory(parameters, was_exact=not before.label)
         if not self.levels.feeds_optimizer:
             self.context.note_noise(self.plan.name, of_deltas=True)
         if self.plan != before:
@@ -312,21 +314,39 @@ class Average:
         self.last_step = step
         self.audit.flag = step - self.repeated < REMEMBERED_STEPS
 
-    def _provide_memory(self, parameters: Tensors, is_new: bool) -> None:
-        """Collective. Starts or ends the sending of increments. Stays exact if they, or the state
-        of an exchange that `is_new`, would not fit on a GPU."""
-        is_used = bool(self.plan.label) and not self.scatters
-        accumulates = is_used and self.levels.feeds_optimizer and self.audit.any_flag
+    def _provide_memory(self, parameters: Tensors, was_exact: bool) -> None:
+        """Collective. Starts or ends the sending of increments. Stays exact if they, the state of
+        a new exchange or its pieces would not fit on a GPU."""
+        has_exchange = bool(self.plan.label) and not self.scatters
+        accumulates = has_exchange and self.levels.feeds_optimizer and self.audit.any_flag
         begins = accumulates and self.increments is None
-        if is_used and (is_new or begins) and any(each.is_cuda for each in parameters.values()):
-            lack = lack_of_gpu_memory(self.plan, parameters, is_new, begins)
-            if reason := max(self.group.allgather_object(lack)):
-                self.levels.turn_off(reason)
-                self._update()
+        has_state = has_exchange and (was_exact or self.exchange is None)
+        is_due = was_exact or has_state or begins or not self.knows_peak
+        if self.plan.label and is_due and any(each.is_cuda for each in parameters.values()):
+            lasting = memory.lasting_bytes(self.plan, parameters, has_state, begins)
+            self._check_gpu_memory(parameters, lasting)
         if not (accumulates and self.plan.label):
             self.increments = None
         elif begins:
             self.increments = Increments(self._sum, self.ranks.size)
+
+    def _check_gpu_memory(self, parameters: Tensors, lasting: int) -> None:
+        """Collective. Turns compression off unless all GPUs have room for these further bytes and
+        for a piece. Sets `has_room` and `knows_peak`."""
+        room = memory.room_bytes(parameters)
+        if self.scatters:
+            piece = memory.scatter_piece_bytes(parameters, SMALL_PIECE_VALUES)
+        else:
+            piece = memory.exchange_piece_bytes(self.plan, parameters)
+        lack = memory.lack_of_memory(lasting + piece, room)
+        has_room = memory.scatter_piece_bytes(parameters, PIECE_VALUES) <= room
+        has_stepped = self.context.directory.step > 0 or not optimizers()
+        lacks, rooms, steps = zip(*self.group.allgather_object((lack, has_room, has_stepped)))
+        self.knows_peak = any(steps)
+        self.has_room = self.knows_peak and all(rooms)
+        if reason := max(lacks):
+            self.levels.turn_off(reason)
+            self._update()
 
     def _begins_step(self) -> bool:
         """Collective. Returns whether this pass counts as one of compress.exact_steps: the first
@@ -375,9 +395,9 @@ class Average:
 
 
 def in_buckets(shards: Tensors) -> list[dict[str, torch.Tensor]]:
-    """Returns the shards in groups of about SHARD_BUCKET_VALUES values."""
+    """Returns the shards in groups of about PIECE_VALUES values."""
     buckets: dict[int, dict[str, torch.Tensor]] = {}
     ends = itertools.accumulate(map(torch.numel, shards.values()))
     for (name, shard), end in zip(shards.items(), ends):
-        buckets.setdefault(end // SHARD_BUCKET_VALUES, {})[name] = shard
+        buckets.setdefault(end // PIECE_VALUES, {})[name] = shard
     return list(buckets.values())

@@ -35,7 +35,7 @@ def share_size(values: int) -> int:
     return values + -values % multiple
 
 
-def _in_memory_order(tensor: torch.Tensor) -> torch.Tensor:
+def in_memory_order(tensor: torch.Tensor) -> torch.Tensor:
     """Returns a view whose axes have the order of their strides, as a kernel reads it in place."""
     if tensor.is_contiguous():
         return tensor
@@ -65,7 +65,7 @@ class Codec:
             gradients[name] if name in gradients else self.empty.new_zeros(shape)
             for name, shape in self.shapes.items()
         ]
-        tensors = tensors if self.uses_axes else list(map(_in_memory_order, tensors))
+        tensors = tensors if self.uses_axes else list(map(in_memory_order, tensors))
         return self._average(Padded(tensors, list(self.sizes.values())))
 
     def _average(self, values: Padded) -> torch.Tensor:

@@ -17,9 +17,10 @@ import torch
 import torch.distributed as dist
 
 from ..._base import torch_private
-from ..._base.compression_plan import CompressionPlan
-from .codecs import Codec, Normalised, Tensors, TwoShot, make_codec
+from ..._base.compression_plan import NEED_SHAPES, CompressionPlan
+from .codecs import Codec, Normalised, Tensors, TwoShot, in_memory_order, make_codec
 from .own_codec import OwnCodec
+from .pieces import PIECE_VALUES, pieces_of, spans_of
 from .ranks import Ranks
 
 DEVICE_TYPES = {"cuda"}  # on CPUs, the compressors of the library are faster
@@ -41,10 +42,28 @@ def is_supported(plan: CompressionPlan, device: torch.device, group: Any) -> boo
     return suits_device and names <= plan.on_device.keys()
 
 
+def _spans(name: str, gradient: torch.Tensor) -> dict[str, torch.Tensor]:
+    """Returns a gradient by its name, or if it is larger than a piece, views of its spans."""
+    if gradient.numel() <= PIECE_VALUES:
+        return {name: gradient}
+    flat = in_memory_order(gradient).view(-1)
+    return {f"{name}[{each.start}:]": flat[each] for each in spans_of(len(flat), PIECE_VALUES)}
+
+
+def _with_spans(gradients: Tensors) -> Tensors:
+    """Returns the gradients under all names that a part may have for them."""
+    named = dict(gradients)
+    for name, each in gradients.items():
+        named.update(_spans(name, each))
+    return named
+
+
 def _divide(
     plan: CompressionPlan, buckets: Sequence[Tensors], ranks: int
 ) -> Iterator[tuple[str, Tensors]]:
-    """Yields each compressor with the gradients of one data type that it sends together."""
+    """Yields each compressor with the gradients of one data type that it sends together: those of
+    a bucket, or of several small ones. Unless the compressor needs the shapes, it gets a large
+    bucket in pieces."""
     groups: dict[tuple[str, torch.dtype], dict[str, torch.Tensor]] = {}
     fewest = plan.part_values(each for bucket in buckets for each in bucket.values())
     fewest = max(fewest, SHARE_VALUES * ranks if ranks > FEW_RANKS else 0)
@@ -53,8 +72,21 @@ def _divide(
             groups.setdefault((plan.compressor_of(name, each), each.dtype), {})[name] = each
         for (compressor, dtype), tensors in list(groups.items()):
             wanted = max(fewest, EXACT_VALUES) if compressor == "none" else fewest
-            if bucket is buckets[-1] or sum(map(torch.numel, tensors.values())) >= wanted:
-                yield compressor, groups.pop((compressor, dtype))
+            if bucket is not buckets[-1] and sum(map(torch.numel, tensors.values())) < wanted:
+                continue
+            del groups[compressor, dtype]
+            if compressor in NEED_SHAPES:
+                yield compressor, tensors
+            else:
+                yield from ((compressor, each) for each in _pieces(tensors, fewest))
+
+
+def _pieces(tensors: Tensors, fewest: int) -> Iterator[Tensors]:
+    """Yields the tensors and their spans in pieces, which may have `fewest` values if that is
+    more."""
+    spans = [span for name, each in tensors.items() for span in _spans(name, each).items()]
+    for piece in pieces_of([each.numel() for _, each in spans], max(PIECE_VALUES, fewest)):
+        yield dict(spans[each.tensor] for each in piece)
 
 
 class DeviceExchange:
@@ -109,6 +141,7 @@ class DeviceExchange:
         stream waits."""
         if not (complete or self.overlap):
             return
+        gradients = _with_spans(gradients)
         with self._on_own_stream():
             for part in self.parts[self.sent :]:
                 if not (complete or part.sizes.keys() <= gradients.keys()):
@@ -162,8 +195,10 @@ class CallExchange(DeviceExchange):
 
     def send(self, gradients: Tensors, complete: bool) -> None:
         """Collective. Averages one bucket. The current stream waits."""
+        gradients = _with_spans(gradients)
+        names = (name for name in gradients if name in self.part_of)
         with self._on_own_stream():
-            for part in dict.fromkeys(self.part_of[name] for name in gradients):
+            for part in dict.fromkeys(self.part_of[name] for name in names):
                 extents = part.average(gradients)
                 if part.state:
                     part.end_step(extents.isfinite().all())

@@ -178,14 +178,14 @@ class BackwardPass:
                 each.average.clock.overlap(gradients[0].device)
                 self.streams[each.average.clock] = torch.cuda.current_stream(gradients[0].device)
 
-    def time_wait(self, wait_event: Callable[[Any, Any], None], stream: Any, event: Any) -> None:
+    def time_wait(self, wait: Callable[[Any, Any], None], event: Any, stream: Any = None) -> None:
         """Times the waits of the compute stream for FSDP's streams. Those for all-gathers count
         too, because they queue up after the gradients."""
         with contextlib.ExitStack() as timers:
             for clock, compute in self.streams.items():
                 if stream == compute == torch.cuda.current_stream(compute.device):
                     timers.enter_context(clock.waiting(compute.device))
-            wait_event(stream, event)
+            wait(event, stream)
 
     def end(self) -> None:
         self.streams.clear()

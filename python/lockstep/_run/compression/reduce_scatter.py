@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import collections
 import functools
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -23,6 +24,7 @@ from .average import Average
 from .codecs import Tensors, share_size
 from .encoding import BLOCK, Operations, Padded, State
 from .normalised import Squares
+from .pieces import PIECE_VALUES, SMALL_PIECE_VALUES, pieces_of
 from .ranks import Ranks
 
 SOURCE = "FSDP2's reduce-scatter"
@@ -37,17 +39,20 @@ def reduce_scatter(
     factor: float,
 ) -> None:
     """Collective. Writes `factor` times the sum of this rank's row of each input to its output."""
-    sizes = [len(each) + -len(each) % BLOCK for each in outputs]
+    # Pad each tensor to whole blocks, and the last one to a share that NCCL copies quickly.
+    sizes = [math.ceil(len(each) / BLOCK) * BLOCK for each in outputs]
     size = share_size(sum(sizes))
     sizes[-1] += size - sum(sizes)
     zeros = inputs[0].new_zeros(ranks.size, size - sum(map(len, outputs)))
     columns: list[Tensor] = []
     for each, padded in zip(inputs, sizes):
         columns += each, zeros[:, : padded - each.shape[1]]
-    rows = torch.cat(columns, 1)
+    # Encode all rows, and put them in the order of their owners.
+    payload = operations.encode(Padded([torch.cat(columns, 1)], [ranks.size * size]), state)
     if len(ranks.stages) > 1:
-        rows = torch.stack([rows[owner] for owner in ranks.owners])
-    payload = operations.encode(Padded([rows], [ranks.size * size]), state)
+        rows = payload.chunk(ranks.size)
+        payload = torch.cat([rows[owner] for owner in ranks.owners])
+    # Sum within the node, if there is such a stage, and then at the owner.
     *earlier, last = ranks.stages
     for stage in earlier:
         received = ranks.all_to_all(payload, stage)
@@ -55,6 +60,25 @@ def reduce_scatter(
     total, received = payload.new_empty(size, dtype=torch.float32), ranks.all_to_all(payload, last)
     operations.decode(received, len(last.sources), Padded([total], [size]), state)
     Padded(outputs, sizes).assign(total.mul_(factor))
+
+
+def _reduce_piece(
+    average: Average, compressor: str, inputs: list[Tensor], outputs: list[Tensor], factor: float
+) -> None:
+    """Collective. Reduce-scatters some columns with one compressor, or exactly."""
+    plan, ranks = average.plan, average.ranks
+    if compressor == "none":
+        shards = outputs[0].new_empty(sum(map(len, outputs)))
+        ranks.reduce_scatter(shards, torch.cat(inputs, 1).view(-1), dist.ReduceOp.SUM)
+        Padded(outputs, list(map(len, outputs))).assign(shards.mul_(factor))
+        return
+    rotates = bool(plan.on_device[compressor].get("rotate"))
+    operations, notes = kernels.fastest(compressor, rotates, inputs[0].device)
+    for text in notes:
+        average.context.note_once(text)
+    is_normalised = compressor in plan.normalised
+    state = Squares(None, int(compressor.removeprefix("int"))) if is_normalised else None
+    reduce_scatter(operations, state, ranks, inputs, outputs, factor)
 
 
 def reduce_columns(
@@ -66,7 +90,7 @@ def reduce_columns(
 ) -> None:
     """Collective. Writes `factor` times this rank's row of each input's sum to its output. Inputs
     that the audit does not know stay exact. `sizes` has their numbers of values without padding."""
-    plan, ranks, audit = average.plan, average.ranks, average.audit
+    audit = average.audit
     groups = collections.defaultdict(list)
     for name in inputs:
         groups[audit.compressors.get(name, "none")].append(name)
@@ -74,18 +98,12 @@ def reduce_columns(
     audit.before({name: inputs[name] for name in audited}, sizes)
     for compressor, members in groups.items():
         sent, results = ([tensors[name] for name in members] for tensors in (inputs, outputs))
-        if compressor == "none":
-            shards = results[0].new_empty(sum(map(len, results)))
-            ranks.reduce_scatter(shards, torch.cat(sent, 1).view(-1), dist.ReduceOp.SUM)
-            Padded(results, list(map(len, results))).assign(shards.mul_(factor))
-            continue
-        rotates = bool(plan.on_device[compressor].get("rotate"))
-        operations, notes = kernels.fastest(compressor, rotates, sent[0].device)
-        for text in notes:
-            average.context.note_once(text)
-        is_normalised = compressor in plan.normalised
-        state = Squares(None, int(compressor.removeprefix("int"))) if is_normalised else None
-        reduce_scatter(operations, state, ranks, sent, results, factor)
+        is_cramped = sent[0].is_cuda and not average.has_room
+        values = SMALL_PIECE_VALUES if is_cramped else PIECE_VALUES
+        for piece in pieces_of(list(map(len, results)), values // average.ranks.size):
+            columns = [sent[each.tensor][:, each.values] for each in piece]
+            shards = [results[each.tensor][each.values] for each in piece]
+            _reduce_piece(average, compressor, columns, shards, factor)
     audit.after({name: outputs[name] for name in audited}, factor)
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 import sys
-import threading
 import weakref
 from collections.abc import Callable, Sequence
 from ctypes import byref, c_int64, c_void_p
@@ -28,6 +27,7 @@ from ..._base.settings import for_library, without
 from ..options import Options
 from .connections import Connection, Connections
 from .groups import Groups
+from .work import Work
 from .worker import Entry, Task
 
 SUMMABLE = (torch.float64, torch.float32, torch.bfloat16, torch.float16, torch.int64, torch.int32)
@@ -39,41 +39,6 @@ GLOO_COLLECTIVES = (
 GLOO_METHODS = "send recv recv_anysource get_error abort shutdown split merge".split()
 FABRICS = "/dev/infiniband", "/dev/cxi0"  # the devices of networks that only MPI can use
 left_to_gloo: set[str] = set()  # the methods that have sent data through it, for traffic.py
-
-
-class Work(dist.Work):
-    """The handle of a collective, as torch.distributed returns it."""
-
-    def __init__(self, timeout_s: float, device: torch.device | None = None) -> None:
-        """With a GPU as `device`, the current stream waits instead of the host."""
-        super().__init__()
-        gpus: list[Any] = [device] if device is not None and device.type == "cuda" else []
-        self.source: torch.futures.Future[Any] = torch.futures.Future(devices=gpus)
-        self.timeout_s = timeout_s  # 0 means that only the group's timeout applies
-
-    def wait(self, timeout: timedelta | None = None) -> bool:
-        """Blocks until the collective ends. As with Gloo, it continues after a timeout; 0 means
-        none."""
-        if timeout_s := timeout.total_seconds() if timeout else self.timeout_s:
-            done = threading.Event()
-            self.source.add_done_callback(lambda _: done.set())
-            if not done.wait(min(timeout_s, threading.TIMEOUT_MAX)):
-                raise RuntimeError("Operation timed out!")
-        self.source.wait()
-        return True
-
-    def get_future(self) -> torch.futures.Future[Any]:
-        """Returns a future of the result.
-
-        C++ callers, such as DDP, see an error only if a callback of the future has raised it.
-        """
-        return self.source.then(lambda done: done.wait())
-
-    def is_completed(self) -> bool:
-        return self.source.done()
-
-    def result(self) -> Any:
-        return self.source.wait()
 
 
 def _is_direct(*tensors: torch.Tensor) -> bool:

@@ -24,8 +24,9 @@ from ..._base.exchange import Exchange
 from ..._base.group import Group
 from ..._base.relaxed.barrier import OptionalBarrier
 from .. import patches
-from ..distributed import backend, ddp
+from ..distributed import ddp
 from ..distributed.groups import precede_collective
+from ..distributed.work import GpuWork, Work
 from ..supervision.gpu_position import GpuPosition
 from .timeline import BACKWARD, FORWARD, GARBAGE, OPTIMIZER, OWN_WAIT, WAIT, Timeline, failsafe
 
@@ -84,7 +85,8 @@ class Waits:
                 patches.install(name, self._timed)
         for name in WAITING_CALLS if self.gpu.stream is not None else ():
             precede_collective(name, self._mark_collective)
-        backend.Work.wait = self._timed(backend.Work.wait)  # type: ignore[method-assign]
+        Work.wait = self._timed(Work.wait)  # type: ignore[method-assign]
+        GpuWork.wait = self._timed(GpuWork.wait)  # type: ignore[method-assign]
         Group.attempt = self._timed(Group.attempt)  # type: ignore[method-assign]
         OptionalBarrier.wait = self._timed(OptionalBarrier.wait)  # type: ignore[method-assign]
         Exchange.finish = self._timed(Exchange.finish, of_gradients=True)  # type: ignore[method-assign]

@@ -1,0 +1,126 @@
+"""The handles of the collectives that Lockstep executes for a script.
+
+Each method behaves as that of the backend that the script has asked for: Gloo on CPUs, and NCCL on
+GPUs. Where the base class would answer, it would do so for a collective that never ends.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from datetime import timedelta
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.futures import Future
+
+SUCCESS, COMMUNICATION_ERROR = 0, 2  # the values of PyTorch's WorkResult
+POLL_S = 0.001  # as in PyTorch's NCCL backend
+BLOCKING_WAIT = "TORCH_NCCL_BLOCKING_WAIT", "NCCL_BLOCKING_WAIT"
+TIMED_OUT = "Operation timed out!"
+
+
+class Work(dist.Work):
+    """The handle of a collective on CPUs. Its executor completes `source` with the outputs."""
+
+    def __init__(self, timeout_s: float) -> None:
+        super().__init__()
+        self.source: Future[Any] = Future()
+        self.timeout_s = timeout_s  # 0 means that only the group's timeout applies
+
+    def wait(self, timeout: timedelta | None = None) -> bool:
+        """Blocks until the collective ends. As with Gloo, it continues after a timeout; 0 means
+        none."""
+        if timeout_s := timeout.total_seconds() if timeout else self.timeout_s:
+            done = threading.Event()
+            self.source.add_done_callback(lambda _: done.set())
+            if not done.wait(min(timeout_s, threading.TIMEOUT_MAX)):
+                raise RuntimeError(TIMED_OUT)
+        self.source.wait()
+        return True
+
+    def block_current_stream(self) -> None:
+        self.source.wait()
+
+    def get_future(self) -> Future[Any]:
+        """Returns a future of the result.
+
+        C++ callers, such as DDP, see an error only if a callback of the future has raised it.
+        """
+        return self.source.then(lambda done: done.wait())
+
+    def is_completed(self) -> bool:
+        return self.source.done()
+
+    def is_success(self) -> bool:
+        """Returns False once the collective has failed."""
+        try:
+            if self.source.done():
+                self.source.wait()
+        except Exception:  # whatever the executor has raised
+            return False
+        return True
+
+    def result(self) -> Any:
+        return self.source.wait()
+
+
+class GpuWork(Work):
+    """The handle of a collective on a GPU. Its executor enqueues it on `stream`, calls
+    record_end(), and then completes `source`. Unless a thread does that, no method blocks the
+    host."""
+
+    def __init__(self, stream: Any) -> None:
+        super().__init__(0)
+        self.stream = stream
+        self.end: Any = None  # an event
+
+    def record_end(self) -> None:
+        self.end = self.stream.record_event()
+
+    def is_completed(self) -> bool:
+        return self.source.done() and (self.end is None or bool(self.end.query()))
+
+    def synchronize(self) -> None:
+        """Lets the current stream wait for the collective."""
+        self.source.wait()
+        torch.cuda.current_stream(self.stream.device).wait_event(self.end)
+
+    def block_current_stream(self) -> None:
+        self.synchronize()
+
+    def wait(self, timeout: timedelta | None = None) -> bool:
+        """Lets the current stream wait. As with NCCL, the host waits too if there is a timeout, or
+        if the script has asked for blocking waits."""
+        deadline = time.monotonic() + timeout.total_seconds() if timeout else float("inf")
+        blocks_host = bool(timeout) or any(os.environ.get(each) == "1" for each in BLOCKING_WAIT)
+        while blocks_host and not self.is_completed():
+            if time.monotonic() > deadline:
+                raise dist.DistBackendError(TIMED_OUT)
+            time.sleep(POLL_S)
+        self.synchronize()
+        return True
+
+    def get_future(self) -> Future[Any]:
+        """Returns a future that is already done, as NCCL's is. Its callbacks thus run on the
+        caller's thread and in its order, and the streams of its users wait for the collective."""
+        outputs = self.source.wait()
+        future: Future[Any] = Future(devices=[self.stream.device])
+        with torch.cuda.stream(self.stream):
+            future.set_result(outputs)
+        return future
+
+    def get_future_result(self) -> Future[Any]:
+        """Returns a future that gets a WorkResult once the GPU has completed the collective."""
+        future: Future[Any] = Future()
+
+        def watch() -> None:
+            torch.cuda.set_device(self.stream.device)
+            while not self.is_completed():
+                time.sleep(POLL_S)
+            future.set_result(SUCCESS if self.is_success() else COMMUNICATION_ERROR)
+
+        threading.Thread(target=watch, name="lockstep result", daemon=True).start()
+        return future
