@@ -34,13 +34,13 @@ missing_apt_packages() {
 
 # Prints what is missing.
 use_installed() {
-  check_toolchain || return
+  check_toolchain "$wants_cuda" || return
   [ -n "$(missing_apt_packages)" ] || return 0
   # The user may have configured the build with paths of their own.
   if [ -f build/release/cmake_install.cmake ] && cmake/configure.sh release >/dev/null 2>&1; then return 0; fi
   local probe status=0
   probe=$(mktemp -d) || return
-  cmake -S cmake/probe -B "$probe" >"$probe/log" 2>&1 || status=1
+  cmake -S cmake/probe -B "$probe" "-DLOCKSTEP_CUDA=$wants_cuda" >"$probe/log" 2>&1 || status=1
   if [ $status -eq 0 ]; then
     sed -n 's/^-- \(.* not found: \)/\1/p' "$probe/log"
   else
@@ -139,6 +139,7 @@ provide_cuda() {
     if [[ $LOCKSTEP_CUDA == 1[2-9]* && $LOCKSTEP_CUDA != "$(recorded request "$cuda_record")" ]]; then reset_builds; fi
   elif [ "${LOCKSTEP_CUDA,,}" = auto ]; then
     echo "warning: this machine has a GPU, but CUDA cannot be installed. Continuing without it; see docs/guides/install.md." >&2
+    check_toolchain false || use_conda || return # a build for CPUs needs a newer compiler
   else
     echo "install-dependencies: cannot install CUDA. Load a CUDA module, see docs/guides/install.md, or set LOCKSTEP_CUDA=off." >&2 && exit 1
   fi
@@ -165,7 +166,7 @@ wants_cuda=true
 cmake/cuda.sh wanted || { [ $? -eq 1 ] && wants_cuda=false; } || exit 2
 
 case $method in
-  auto) { use_installed || { use_apt && check_toolchain; } || use_conda_with_cuda; } && provide_cuda ;;
+  auto) { use_installed || { use_apt && check_toolchain "$wants_cuda"; } || use_conda_with_cuda; } && provide_cuda ;;
   apt) use_apt ;;
   conda) use_conda_with_cuda && provide_cuda ;;
 esac && exit
@@ -176,7 +177,7 @@ install-dependencies: cannot install the dependencies. Do one of the following, 
   - Without root: put micromamba, mamba or conda on PATH ('module avail conda miniforge', or install Miniforge in your home
     directory), on a host that can reach conda-forge.
   - Load the modules that provide the missing dependencies, or add their prefixes to CMAKE_PREFIX_PATH.
-  - With GCC 16 and CMake 4.4, on Debian 12, Ubuntu 24.04 or newer: sudo ./install-dependencies.sh --apt
+  - With CMake 4.4 and GCC 16 (13 for CUDA), on Debian 12, Ubuntu 24.04 or newer: sudo ./install-dependencies.sh --apt
 docs/guides/install.md lists the dependencies, and also covers Spack and Apptainer.
 END
 exit 1

@@ -75,6 +75,8 @@ check_skips() {
 first_release() {
   git rev-parse -q --verify 'bb44092475ab016a67a1646ab4e44dd8238c3fb5^{commit}' || git rev-list --max-parents=0 HEAD | tail -1
 }
+# The commit after which changes count as recent.
+recent_base() { echo "${LOCKSTEP_CI_BASE:-$(git rev-list --first-parent --max-count=51 HEAD | tail -1)}"; }
 require_history() {
   [ "$(git rev-parse --is-shallow-repository)" = false ] || { echo "a shallow clone cannot show what is new" >&2 && return 1; }
 }

@@ -22,7 +22,7 @@ endmacro()
 
 set(oldest_gcc 16)
 if(LOCKSTEP_CUDA OR CMAKE_CROSSCOMPILING)
-  set(oldest_gcc 14) # a conda environment with CUDA 12 cannot have a newer one, and cross compilers lag
+  set(oldest_gcc 13) # GPU hosts and cross compilers lag; .ci/oldest-gcc checks the sources with it
 endif()
 if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS oldest_gcc)
   list(APPEND missing_dependencies "g++ ${oldest_gcc} or newer (${CMAKE_CXX_COMPILER} is ${CMAKE_CXX_COMPILER_VERSION}, set CXX to use another)")

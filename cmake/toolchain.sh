@@ -29,6 +29,9 @@ check_cmake() {
   require_version CMake 4.4 "$(cmake --version 2>/dev/null | sed -n '1s/.* version //p')" "Load a cmake module, or run 'pip install cmake'."
 }
 
+# check_toolchain IS_CUDA_BUILD: the argument is true or false. The versions are those of LockstepDependencies.cmake.
 check_toolchain() {
-  check_cmake && require_version GCC 16 "$("${CXX:-c++}" -dumpversion 2>/dev/null)" "Load a gcc module, or set CC and CXX."
+  local oldest_gcc=16
+  if $1; then oldest_gcc=13; fi
+  check_cmake && require_version GCC $oldest_gcc "$("${CXX:-c++}" -dumpversion 2>/dev/null)" "Load a gcc module, or set CC and CXX."
 }

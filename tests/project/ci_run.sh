@@ -2,7 +2,7 @@
 # .ci/run fails if any of its checks or stages fails, and runs the stages only on request.
 # shellcheck source=tests/project/ci_tree.sh disable=SC2016 # the mocks expand their own arguments
 source "$(dirname "$0")/ci_tree.sh"
-checks=(quickstart.sh cmake/build.sh .ci/{style,install-torch,manual,mypy,tidy-recent})
+checks=(quickstart.sh cmake/build.sh .ci/{style,install-torch,manual,mypy,tidy-recent,oldest-gcc})
 for mock in "${checks[@]}" .ci/stage/{one,two}; do script "$mock" 'echo "ran ${0##*/} ($*)"' '[ "${0##*/}" != "${FAILS:-}" ]'; done
 script test.sh 'mkdir -p build/release/Testing/Temporary && cd build/release && touch CMakeCache.txt' \
   'printf " %s.a Passed \n" ${RAN:-torch.loop torch.train torch.run peers compat} >tests.log' \

@@ -120,6 +120,19 @@ for too_old in MOCK_CAPABILITY=7.0 MOCK_DRIVER=470.82; do
 done
 [ "$(MOCK_CAPABILITY='9.0\n7.0\n10.0\n9.0' PATH=$work/bin cmake/cuda.sh architectures)" = '90;100' ]
 
+# Only a CUDA build accepts GCC 13, so a GPU host that cannot install CUDA needs a newer compiler after all.
+mock c++ 'echo 13'
+start && run 0
+lacks '^conda' && has '^cmake -S cmake/probe .*-DLOCKSTEP_CUDA=true' && configures -DLOCKSTEP_CUDA=ON
+start LOCKSTEP_CUDA=off && run 0
+has 'GCC 16 or newer is required \(found: 13\)' && has '^conda create .* gxx>=16 '
+start MISSING=NCCL REFUSED=nccl && run 0
+has 'warning: this machine has a GPU' && has '^conda create .* gxx>=16 ' && configures ''
+mock c++ 'echo 12'
+start && run 0
+has 'GCC 13 or newer is required \(found: 12\)' && has '^conda create'
+mock c++ 'echo 16'
+
 # The toolkit must suit the driver. Only conda-forge has nvcc 12.
 start MOCK_DRIVER=550.54 && run 0
 has '^conda create .*cuda-toolkit .*cuda-version=12.9 cuda-nvcc-impl' && has nvidia-nccl-cu12 && configures -DLOCKSTEP_CUDA=ON
