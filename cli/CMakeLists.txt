@@ -43,7 +43,7 @@ lockstep_library(
 # A --set value may contain commas, so only repeated options make a list.
 target_compile_definitions(lockstep_cli_general PRIVATE "CXXOPTS_VECTOR_DELIMITER=char(31)" LOCKSTEP_VERSION="${PROJECT_VERSION}")
 
-add_executable(lockstep main.cpp)
+add_executable(lockstep "${CMAKE_CURRENT_SOURCE_DIR}/main.cpp") # cmake/LockstepInstall.cmake compiles it too
 add_dependencies(lockstep lockstep_redirect)
 target_link_libraries(lockstep PRIVATE lockstep::cli)
 set_target_properties(lockstep PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${PROJECT_BINARY_DIR}")

@@ -1,6 +1,31 @@
 # What `cmake --install`, cpack and pip put beside the program, and how a .deb is made.
 include(GNUInstallDirs)
 
+# Links a program or shared library again, as <target>_installed, with the RPATH that it has in a prefix. If CMake installed the target
+# itself, it would pad the RPATH in the build directory with empty entries, which the loader takes for the working directory.
+function(lockstep_link_for_installation target)
+  set(copy ${target}_installed)
+  get_target_property(type ${target} TYPE)
+  if(type STREQUAL "EXECUTABLE")
+    add_executable(${copy})
+  else()
+    add_library(${copy} SHARED)
+  endif()
+  foreach(name SOURCES LINK_LIBRARIES LINK_OPTIONS LINK_DEPENDS SOVERSION)
+    get_target_property(value ${target} ${name})
+    if(value)
+      set_property(TARGET ${copy} PROPERTY ${name} "${value}")
+    endif()
+  endforeach()
+  set_target_properties(
+    ${copy} PROPERTIES OUTPUT_NAME lockstep
+                       RUNTIME_OUTPUT_DIRECTORY "${PROJECT_BINARY_DIR}/package/bin"
+                       LIBRARY_OUTPUT_DIRECTORY "${PROJECT_BINARY_DIR}/package/lib"
+                       BUILD_WITH_INSTALL_RPATH ON
+                       INSTALL_RPATH_USE_LINK_PATH ON) # for libraries outside the system's directories, such as those of modules
+  add_dependencies(${target} ${copy})
+endfunction()
+
 # The ready recipes as a user of the installed program types them: by name, with data in the current folder. The program looks for them
 # beside itself, in a build folder and in a prefix alike (cli/recipe.cpp).
 set(recipes_folder "${PROJECT_BINARY_DIR}/share/lockstep/configs")
@@ -27,13 +52,16 @@ foreach(name mpirun hydra_pmi_proxy prted)
 endforeach()
 
 if(TARGET lockstep_shared) # the binary wheel has one library per MPI ABI instead
-  # Libraries outside of the system's folders, as modules of a cluster provide them, are found again.
-  set_target_properties(lockstep lockstep_shared PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON)
+  lockstep_link_for_installation(lockstep)
+  lockstep_link_for_installation(lockstep_shared)
+  install(TARGETS lockstep_installed RUNTIME DESTINATION bin)
   # The library is in lib/ on every system, because the Python package looks for it there (python/lockstep/_base/library.py).
-  install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_SKIP)
+  install(TARGETS lockstep_shared_installed LIBRARY DESTINATION lib NAMELINK_SKIP)
   if(NOT SKBUILD) # a wheel would store the symbolic link as a second copy
-    install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_ONLY)
+    install(TARGETS lockstep_shared_installed LIBRARY DESTINATION lib NAMELINK_ONLY)
   endif()
+else()
+  install(TARGETS lockstep RUNTIME DESTINATION bin) # packaging/wheel/bundle.py replaces every RPATH
 endif()
 set(own_libraries) # installed in lib/lockstep
 # The CUDA libraries that cmake/cuda.sh installed are copied, because the source tree may not outlive the installation. As dependencies of
@@ -61,12 +89,12 @@ foreach(library IN LISTS own_libraries)
   install(FILES "${file}" DESTINATION lib/lockstep RENAME "${name}")
 endforeach()
 if(own_libraries)
-  set_property(TARGET lockstep lockstep_shared APPEND PROPERTY INSTALL_RPATH "$ORIGIN/../lib/lockstep")
+  set_property(TARGET lockstep_installed lockstep_shared_installed APPEND PROPERTY INSTALL_RPATH "$ORIGIN/../lib/lockstep")
 endif()
-install(TARGETS lockstep RUNTIME DESTINATION bin)
 install(DIRECTORY "${recipes_folder}" DESTINATION share/lockstep)
 install(FILES "${PROJECT_SOURCE_DIR}/LICENSE" DESTINATION share/doc/lockstep RENAME copyright)
 
+set_property(TARGET lockstep_redirect PROPERTY BUILD_WITH_INSTALL_RPATH ON) # it needs only the C library
 install(TARGETS lockstep_redirect LIBRARY DESTINATION lib)
 install(DIRECTORY "${PROJECT_SOURCE_DIR}/include/lockstep" DESTINATION include)
 

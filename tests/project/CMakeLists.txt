@@ -26,6 +26,8 @@ add_test(NAME project.moved_checkout COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/moved_c
 add_test(NAME project.install_dependencies COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/install_dependencies.sh ${PROJECT_SOURCE_DIR})
 add_test(NAME project.gpu_test_command COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/gpu_test_command.sh ${PROJECT_SOURCE_DIR})
 add_test(NAME project.quickstart COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/quickstart.sh ${PROJECT_SOURCE_DIR})
+add_test(NAME project.search_paths COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/search_paths.sh ${PROJECT_BINARY_DIR})
+set_tests_properties(project.search_paths PROPERTIES SKIP_RETURN_CODE 77)
 foreach(test ci_lint ci_run ci_skips)
   add_test(NAME project.${test} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/${test}.sh)
   set_tests_properties(project.${test} PROPERTIES SKIP_RETURN_CODE 77)

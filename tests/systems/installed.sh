@@ -65,6 +65,7 @@ try_prefix() {
   cmake --install "$build" --prefix "$work/first" >"$work/log" || { cat "$work/log"; return 1; }
   mv "$work/first" "$work/moved"
   [ -z "$(find "$work/moved/share/lockstep" -type l -o -name __pycache__)" ]
+  "$source/tests/project/search_paths.sh" "$work/moved"
   library_with "$work/moved"
   import_with "$work/moved" env "PYTHONPATH=$work/moved/share/lockstep/python" python3
   MANPATH=$work/moved/share/man man -w lockstep 2>/dev/null || echo "there is no man here: the page was not looked up"
