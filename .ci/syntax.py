@@ -2,24 +2,36 @@
 """syntax.py COMMIT BUILD COMPILER...: checks that another compiler accepts the changed C++ files.
 
 It takes the options from a configured build. To save time, it generates no code, and compiles only
-the changed files of each translation unit. The headers in include/ are C, and are left out.
+the changed sources of each translation unit, and one source for each changed header.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from tidy import Unit, added_lines, fewest_units
+from tidy import Unit, added_lines, fewest_units, text_of, with_includes
+
+
+def sources_for(unit: Unit, names: set[str]) -> list[str]:
+    """Returns the sources of a unit that are these files, or are the first to include one of them.
+    They keep the order of the unity build, in which they are known to compile together."""
+    joined = re.findall(r'#include "(/.+)"', text_of(unit.source))
+    sources, missing = [], set(names)
+    for source in joined or [unit.source]:
+        covered = with_includes(os.path.relpath(source))
+        if covered & missing:
+            sources.append(source)
+            missing -= covered
+    return sources
 
 
 def compiles(compiler: list[str], unit: Unit, names: set[str]) -> bool:
     """Prints the errors in these files of a unit, and returns whether there were none."""
-    # Sources come first, because a header may rely on the source that includes it.
-    ordered = sorted(names, key=lambda name: (not name.endswith(".cpp"), name))
-    text = "".join(f'#include "{os.path.abspath(name)}"\n' for name in ordered)
+    text = "".join(f'#include "{source}"\n' for source in sources_for(unit, names))
     command = [*compiler, *unit.command[1:], "-fsyntax-only", "-w", "-x", "c++", "-"]
     return subprocess.run(command, input=text, text=True, cwd=unit.directory).returncode == 0
 
