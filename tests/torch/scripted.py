@@ -48,6 +48,14 @@ class Scripts:
     def write(self, *parts):
         (self.path / "train.py").write_text("\n".join(map(textwrap.dedent, parts)))
 
+    def write_engine(self, text):
+        """Writes a stand-in for the module deepspeed.runtime.engine."""
+        package = self.path / "deepspeed/runtime"
+        package.mkdir(parents=True)
+        for directory in package, package.parent:
+            (directory / "__init__.py").touch()
+        (package / "engine.py").write_text(textwrap.dedent(text))
+
     def run(self, *arguments, **options):
         """`arguments` are options of the command, and then the script, if it is not train.py."""
         named = any(str(each).endswith(".py") or each == "-m" for each in arguments)

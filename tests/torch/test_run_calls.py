@@ -119,8 +119,16 @@ def test_untraced_sum_stays_exact_and_names_its_declaration(scripts):
 
 @needs_tracing
 def test_a_step_for_each_group_of_parameters_causes_no_warning(scripts):
-    groups = "optimizer.zero_grad(), [optimizer.step() for _ in range(7)]"
-    scripts.write(OWN, f"for _ in range(30): step(), {groups}")
+    scripts.write_engine(
+        """
+        class DeepSpeedEngine:
+            def step(self, optimizer):
+                optimizer.step(), optimizer.zero_grad(), [optimizer.step() for _ in range(7)]
+        """
+    )
+    in_engine = OWN.replace("optimizer.step()", "DeepSpeedEngine().step(optimizer)")
+    engine = "from deepspeed.runtime.engine import DeepSpeedEngine"
+    scripts.write(in_engine, engine, "for _ in range(30): step()")
     scripts.run("--set=compress.name=int8", ranks=2)
     assert 25 < shares(scripts)[-1] < 28 and "not applied" not in scripts.log
 

@@ -2,12 +2,18 @@
 
 A script may have several optimizers, and they may wrap each other. A training step begins with one
 of them, the leader: the first to step, until another one steps twice in a row without it.
+An engine, such as DeepSpeed's, updates the parameters in parts, and only its first call counts.
+The step is complete once the other optimizers, the engine and a framework's loop have finished it.
 """
 
 from __future__ import annotations
 
+import collections
+
 import torch
 from torch.optim import Optimizer
+
+RECENT_STEPS = 8  # enough to tell a regular optimizer from one that steps now and then
 
 
 def parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:
@@ -40,3 +46,32 @@ class Cycle:
 
     def ends_with(self, optimizer: Optimizer) -> bool:
         return self.last in (0, id(optimizer))
+
+
+class Completion:
+    """Follows what remains of a step after the leader's update.
+
+    A step waits only for as many optimizer calls as each recent step has had. An occasional call,
+    which may be on a single rank, therefore does not make the ranks complete different steps.
+    """
+
+    def __init__(self) -> None:
+        self.step = 0  # the latest complete step
+        self.calls = 0  # the optimizer calls that have returned since the latest step began
+        self.recent_calls: collections.deque[int] = collections.deque(maxlen=RECENT_STEPS)
+        self.engines = 0  # the steps of engines that are running
+        self.step_of_loop = 0  # the step that a framework's loop has begun and not yet counted
+
+    def begin_step(self) -> None:
+        if self.calls:
+            self.recent_calls.append(self.calls)
+        self.calls = 0
+
+    def reaches(self, step: int) -> bool:
+        """Records the latest step as complete if nothing of it remains. Returns whether it has
+        become complete only now."""
+        awaits_optimizer = self.calls < min(self.recent_calls, default=0)
+        if awaits_optimizer or self.engines or step in (self.step, self.step_of_loop):
+            return False
+        self.step = step
+        return True

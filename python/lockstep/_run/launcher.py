@@ -35,6 +35,7 @@ from .distributed.groups import Groups
 from .frozen import use as frozen
 from .nonfinite.watch import Watch
 from .observers import Observers
+from .progress import framework_steps
 from .progress.progress import Progress
 from .progress.step_log import StepLog
 from .progress.steps import Steps
@@ -75,8 +76,8 @@ class Launcher:
         self.directory = directory = RunDirectory(options, groups, observers)
         self.ended = threading.Event()  # is set once the script has ended on this rank
         self.all_ended = threading.Event()
-        self.stop = Stop(groups, directory, observers, is_staged=bool(options.stage))
         self.steps = Steps()
+        self.stop = Stop(groups, directory, observers, self.steps, is_staged=bool(options.stage))
         self.except_hook = exits.ExceptHook()
         self.threads: list[threading.Thread] = []
         self.restart = Restart(options, directory, observers, self.stop)
@@ -158,7 +159,8 @@ class Launcher:
         served_by = backend.install(options, self.groups, self.communication.nodes())
         resolved = resolve(options.loop_settings, self.ranks, lambda: self.groups.hosts)
         self.install_communication(resolved.rule)
-        self.steps.install(self.observers.before_step, self.after_step)
+        self.steps.install(self.observers, self.after_step, self.on_complete_step)
+        framework_steps.install(self.steps)
         if options.measures:
             self.progress.install()
             self.monitor.install()
@@ -211,7 +213,7 @@ class Launcher:
             trial.begin(self.options.trial_seed, self.groups.world.place, self.directory.path)
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
-        """Notifies the observers of a step, and then ends the script if it is time to stop."""
+        """Notifies the observers of a step."""
         self.directory.step = step
         if step == 1:
             self.startup.after_first_step()
@@ -222,6 +224,9 @@ class Launcher:
         if step == 1 and self.options.steps:
             # A scaling study needs the shapes for its forecast.
             self.log.facts["parameter_shapes"] = ddp.parameter_shapes(self.drift.models)
+
+    def on_complete_step(self, step: int) -> None:
+        """Notifies or ends the script if it is time to stop."""
         if 0 < self.options.steps <= step:
             raise script.Ended
         self.stop.after_step(step)

@@ -20,6 +20,12 @@ class Observer:
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         """The optimizer has updated the weights. `step` counts from 1 in each launch."""
 
+    def before_further_update(self) -> None:
+        """An engine is about to update further parameters in the step that has been counted."""
+
+    def after_further_update(self) -> None:
+        """The engine has updated those parameters."""
+
     def before_epoch(self, iteration: object, sampler: object, indices: object) -> None:
         """A DataLoader has drawn its first indices. `iteration` identifies its iterator."""
 

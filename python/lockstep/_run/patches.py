@@ -23,6 +23,15 @@ COMPILED_CALL = "torch._dynamo.OptimizedModule.__call__"
 CHECKPOINT = "torch.distributed.checkpoint"
 GROUP = "torch.distributed.ProcessGroup"
 ACCELERATE_STATE = "accelerate.state.AcceleratorState.__init__"
+ENGINE_STEPS = (
+    "deepspeed.runtime.engine.DeepSpeedEngine.step",
+    "deepspeed.runtime.pipe.engine.PipelineEngine.train_batch",
+)
+ITERATION_START = "transformers.trainer_callback.CallbackHandler.on_step_begin"
+ITERATION_END = "transformers.trainer_callback.CallbackHandler.on_step_end"
+SAVE_BEFORE_UPDATE = (
+    "transformers.trainer_jit_checkpoint.JITCheckpointCallback.on_pre_optimizer_step"
+)
 DDP = "torch.nn.parallel.DistributedDataParallel"
 DDP_BUFFERS = f"{DDP}._distributed_broadcast_coalesced"
 DDP_JOINED = f"{DDP}._sync_final_model"
@@ -211,6 +220,11 @@ SUPERVISING = (
         "script can be stopped.",
     ),
     Patch(
+        (*ENGINE_STEPS, ITERATION_START, ITERATION_END, SAVE_BEFORE_UPDATE),
+        "Counts DeepSpeed's updates of all parameter groups as one step, and delays a stop and "
+        "Trainer's save until the framework has completed the step.",
+    ),
+    Patch(
         ("torch._dynamo.eval_frame.TorchPatcher.patch",),
         "Only before PyTorch 2.3: keeps the optimizers' step hooks, which `torch.compile()` would "
         "remove.",
@@ -329,11 +343,11 @@ def temporarily(name: str, replacement: object) -> AbstractContextManager[None]:
 
 
 class _AfterImport:
-    """A finder for sys.meta_path that calls `patch` once a module has been imported."""
+    """A finder for sys.meta_path that calls `patches` once a module has been imported."""
 
     def __init__(self, module: str, patch: Callable[[], None]) -> None:
         self.module = module
-        self.patch = patch
+        self.patches = [patch]
 
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: object = None
@@ -348,7 +362,8 @@ class _AfterImport:
             execute(module)
             if self in sys.meta_path:
                 sys.meta_path.remove(self)
-                self.patch()
+                for patch in self.patches:
+                    patch()
 
         vars(spec.loader)["exec_module"] = execute_and_patch
         return spec
@@ -361,8 +376,12 @@ def after_import(module: str, patch: Callable[[], None]) -> None:
     """
     if module in sys.modules:
         patch()
-    else:
-        sys.meta_path.insert(0, _AfterImport(module, patch))
+        return
+    for finder in sys.meta_path:
+        if isinstance(finder, _AfterImport) and finder.module == module:
+            finder.patches.append(patch)  # an import uses only one finder
+            return
+    sys.meta_path.insert(0, _AfterImport(module, patch))
 
 
 class BuiltIn:

@@ -139,9 +139,7 @@ class Interception(Observer):
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.passes.has_optimizer = True
-        # DeepSpeed calls step() for each group of parameters, with nothing in between.
-        is_same_step = self.marks.passes and not (self.marks.has_gradients or self.in_flight)
-        if self.is_installed and not is_same_step:
+        if self.is_installed:
             self._end_step()
 
     def _end_step(self) -> None:

@@ -53,8 +53,6 @@ class Settings(Observer):
 
     def after_step(self, step: int, optimizer: Optimizer | None = None) -> None:
         awaits_lanes = self.lanes or "collectives.lossless" in self.context.options.settings
-        if self.lanes:  # they count fewer steps than DeepSpeed's optimizer
-            step = self.lanes[0].marks.steps
         if self.is_reported or step < (LANES_BY_STEP if awaits_lanes else EXPECTED_BY_STEP):
             return
         # A synchronisation rule reads the settings of its exchange at its first outer step.

@@ -1,9 +1,9 @@
 """Turns a stop signal to any rank into something that the script understands, at the same step on
 all ranks. A request in the stop file counts as a signal to rank 0.
 
-A script that calls lockstep.should_stop() gets True. Otherwise, after an agreed step, a script with
-a SIGTERM handler gets that signal, and any other is ended. Between two steps it is not in the
-middle of saving a checkpoint.
+A script that calls lockstep.should_stop() gets True. Otherwise, once an agreed step is complete
+(_base/stepping.py), a script with a SIGTERM handler gets that signal, and any other is ended.
+Between two steps it is not in the middle of saving a checkpoint.
 
 The script's SIGTERM handler also waits for that step if the signal comes from outside. Lightning's
 handler calls a collective, and the ranks of transformers.Trainer would otherwise save different
@@ -26,6 +26,7 @@ from ..._base.relaxed.registry import rules
 from ..._base.stop import SIGNALS, STOP_FILE_VARIABLE, StopFile
 from ..distributed.groups import NO_DEADLINE, Groups, sum_counts
 from ..observers import Observers
+from ..progress.steps import Steps
 from ..run_directory import RunDirectory
 from ..script import Ended
 from .handlers import Handlers
@@ -56,10 +57,16 @@ class Stop:
     """
 
     def __init__(
-        self, groups: Groups, directory: RunDirectory, observers: Observers, is_staged: bool
+        self,
+        groups: Groups,
+        directory: RunDirectory,
+        observers: Observers,
+        steps: Steps,
+        is_staged: bool,
     ) -> None:
         """Collective. Opens the connection on which should_stop() agrees."""
         self.observers = observers
+        self.steps = steps
         self.groups = groups
         self.directory = directory
         self.polls = groups.connect(groups.everyone, NO_DEADLINE, name="lockstep.should_stop()")
@@ -70,7 +77,7 @@ class Stop:
         self.requested = 0  # the signal, once the ranks have agreed
         self.requested_at = 0.0
         self.has_trained = False  # any rank had completed a step by then
-        self.step = 0  # the last step that has ended
+        self.step = 0  # the last complete step
         self.lock = threading.Lock()  # guards `step` and `passed`
         # The script stops once its steps and its collectives exceed these two counts.
         self.passed: tuple[int, int] | None = None
@@ -191,6 +198,8 @@ class Stop:
             return
         if not self._is_handled():
             self.abort(self._name())
+        if self.steps.is_in_engine():
+            return  # the handler would see only some of the parameters updated
         self._pass_on(lambda number: os.kill(os.getpid(), number))
 
     def _is_handled(self) -> bool:

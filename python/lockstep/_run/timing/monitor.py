@@ -127,6 +127,16 @@ class Monitor(Observer):
         self.phases.before_save()
 
     @failsafe
+    def before_further_update(self) -> None:
+        if self.timeline.thread:
+            self.phases.before_step()
+
+    @failsafe
+    def after_further_update(self) -> None:
+        if self.timeline.thread:
+            self.phases.after_further_update()
+
+    @failsafe
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         # Scripts rarely change their device or their settings, so these are read less and less
         # often.

@@ -127,6 +127,10 @@ class Phases:
         self.opens_step = True
         self.timeline.switch(OPTIMIZER)
 
+    def after_further_update(self) -> None:
+        self.between = OTHER
+        self.timeline.switch(OTHER)
+
     def after_step(self) -> None:
         self.between = OTHER
         self.timeline.end_step(self.input_size)
