@@ -1,5 +1,5 @@
-"""Stops, counters and the ledger share one definition of a step, also if several optimizer calls, an
-engine or a framework's loop make up the step."""
+"""Stops, counters and the ledger share one definition of a step, also if several optimizer calls,
+an engine or a framework's loop make up the step."""
 
 import contextlib
 import importlib.util

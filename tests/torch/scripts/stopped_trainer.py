@@ -1,4 +1,4 @@
-"""stopped_trainer.py STYLE [STEPS PLACE RANK]: transformers' Trainer with zero2, zero3 or fsdp2 on CPUs.
+"""stopped_trainer.py STYLE [STEPS PLACE RANK]: Trainer with zero2, zero3 or fsdp2 on CPUs.
 
 It resumes from its newest checkpoint. After STEPS steps of this launch, RANK gets SIGTERM at PLACE
 in the next step. At the end of the training, each rank saves its weights and counts in result.RANK.
