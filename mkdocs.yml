@@ -65,6 +65,7 @@ nav:
       - guides/failures.md
       - guides/troubleshooting.md
   - Performance:
+      - guides/machines.md
       - guides/performance.md
       - guides/scaling.md
       - guides/communication.md
@@ -90,6 +91,7 @@ nav:
       - reference/traffic.md
       - reference/synchronisation.md
       - reference/scaling.md
+      - reference/bench-training.md
       - reference/library.md
       - reference/building.md
       - reference/limits.md

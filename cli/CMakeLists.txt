@@ -4,6 +4,7 @@ lockstep_library(
   SOURCES bench.cpp
           bench_compress.cpp
           bench_routes.cpp
+          bench_training.cpp
           check.cpp
           check_script.cpp
           config_file.cpp

@@ -1,4 +1,4 @@
-// lockstep bench allreduce|compress|network|step ...
+// lockstep bench allreduce|compress|network|step|training ...
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
@@ -12,6 +12,7 @@
 #include "analysis/bench/bench_step.h"
 #include "analysis/forecast/calibration.h"
 #include "cli/bench_compress.h"
+#include "cli/bench_training.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/ranks/ranks_option.h"
@@ -276,6 +277,7 @@ const Command kBenches[] = {
     {"compress", "benchmark gradient compression", bench_compress},
     {"network", "measure latency and bandwidth within and between nodes", bench_links},
     {"step", "profile a training step per operation", bench_step},
+    {"training", "compare torchrun and `lockstep run` on this machine or cluster", bench_training},
 };
 
 void print_benches() {
@@ -285,6 +287,7 @@ void print_benches() {
   }
   std::printf(
       "\nRun `lockstep bench NAME --help` for options. Examples:\n"
+      "  lockstep bench training\n"
       "  lockstep bench -n 4 allreduce --max 64M\n"
       "  mpirun -n 2 lockstep bench compress --gradients gpt\n"
       "  lockstep bench step quickstart\n");
@@ -337,13 +340,16 @@ std::optional<cxxopts::ParseResult> parse_bench(cxxopts::Options options, const 
   const bool alone = words->count("ranks") == 0 && !has_outer_launcher();
   if (alone && words->count("iterations") > 0 && (*words)["iterations"].as<int>() > 1)
     std::fputs("note: this runs on one rank; `lockstep bench -n N NAME` starts N ranks\n", stderr);
-  const std::string file = path_word(*words, "json");
-  if (file.empty()) return words;
+  check_json_file(path_word(*words, "json"));
+  return words;
+}
+
+void check_json_file(const std::string& file) {
+  if (file.empty()) return;
   data::check_extension(file, "JSON", {".json", ".txt", ".yaml"});
   std::error_code unknown;  // a device or a pipe takes JSON as well
   if (std::filesystem::is_regular_file(file, unknown)) data::check_output(file, Fault::config);
   if (!std::ofstream(file, std::ios::app)) throw no_json(file);
-  return words;
 }
 
 std::vector<std::string> parts_given(const cxxopts::ParseResult& given, const std::string& option) {
@@ -360,6 +366,6 @@ void write_json(const std::string& file, const std::string& text) {
   if (!(out << text << "\n").flush()) throw no_json(file);
 }
 
-const Command kBench{"bench", "benchmark all-reduce, gradient compression or a training step", run_bench};
+const Command kBench{"bench", "benchmark all-reduce, gradient compression or training", run_bench};
 
 }  // namespace lockstep::cli

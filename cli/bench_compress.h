@@ -30,6 +30,8 @@ void print_other_patterns(const cxxopts::ParseResult& given, const std::vector<s
 /// is better known before the measurement than after it.
 [[nodiscard]] std::optional<cxxopts::ParseResult> parse_bench(cxxopts::Options options,
                                                               const Context& context);
+/// Throws Fault::config if `file`, the value of --json, cannot be written. It may be empty.
+void check_json_file(const std::string& file);
 /// The parts that an option names, repeated or as a list that commas separate; none without it.
 [[nodiscard]] std::vector<std::string> parts_given(const cxxopts::ParseResult& given,
                                                    const std::string& option);

@@ -216,7 +216,8 @@ def main() -> None:
     sys.path[:] = [os.path.dirname(package)] + [
         entry for entry in sys.path if entry != os.path.realpath(package)
     ]
-    setting = "--python" if runs_script or checks_script else "model.torch.python"
+    has_python_option = sys.argv[2] in ("run", "check-script", "bench-training")
+    setting = "--python" if has_python_option else "model.torch.python"
     require_python(setting)
 
     # This import preloads the C++ runtime of a conda build.
@@ -243,6 +244,10 @@ def main() -> None:
             from lockstep._run.check.verdict import check_script
 
             sys.exit(check_script(sys.argv[3], sys.argv[4:]))
+        if sys.argv[2] == "bench-training":
+            from lockstep._run.bench.command import bench_training
+
+            sys.exit(bench_training(sys.argv[3]))
         if sys.argv[2] == "check-reference":
             from lockstep._reference import comparison
 

@@ -21,6 +21,7 @@ const Page kPages[] = {
      {"--min", "--max", "--factor", "--iterations", "--warmup", "--type", "--schedule", "--compress",
       "--json"}},
     {"bench step", {"CONFIG.yaml", "--set", "--rounds", "--processor-time", "--sustain", "--json"}},
+    {"bench training", {"--rows", "--ranks", "--model", "--timeout", "--logs", "--json", "--nnodes"}},
     {"scale",
      {"CONFIG.yaml", "--ranks", "--mode", "--sweep", "--set", "--repeat", "--steps", "--minutes",
       "--launcher", "--launcher-options", "--output"}},
