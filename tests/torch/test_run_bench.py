@@ -14,7 +14,7 @@ from types import SimpleNamespace
 
 import pytest
 import torch
-from conftest import HUNG_S, PROGRAM, require_on_time, with_growing_margin
+from conftest import HUNG_S, PREFIX, PROGRAM, require_on_time, with_growing_margin
 
 FEW_STEPS = "--warmup=10", "--steps=4", f"--timeout={HUNG_S}"
 # Runs `fault` in the last rank of one row, when that has completed two steps.
@@ -39,7 +39,7 @@ def module(name):
 
 @pytest.fixture(autouse=True)
 def package(monkeypatch, tmp_path):
-    monkeypatch.syspath_prepend(PROGRAM.parent / "share/lockstep/python")
+    monkeypatch.syspath_prepend(PREFIX / "share/lockstep/python")
     monkeypatch.setenv("TMPDIR", str(tmp_path))
 
 
