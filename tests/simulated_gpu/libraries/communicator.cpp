@@ -45,15 +45,21 @@ void log_network() {
   std::fflush(kFile);
 }
 
+/// Ranks with different values of NCCL_HOSTID are on different hosts for NCCL, so they may share a device.
+std::string host_identity() {
+  if (const char* const identity = std::getenv("NCCL_HOSTID")) return identity;
+  char host[256] = {};
+  gethostname(host, sizeof host - 1);
+  return host;
+}
+
 /// Creates a communicator. Two of its ranks must not use the same device [NCCL, "Creating a Communicator"].
 ncclResult_t create(ncclComm_t* comm, const std::string& name, int rank, int size) {
   *comm = nullptr;
   if (use_context() != cudaSuccess) return ncclUnhandledCudaError;
   if (hardware.nccl_init != 0) return static_cast<ncclResult_t>(hardware.nccl_init);
   const auto fabric = std::make_shared<Fabric>(name, rank, size);
-  char host[256] = {};
-  gethostname(host, sizeof host - 1);
-  const auto place = static_cast<int>(std::hash<std::string>()(host) % 1'000'000);
+  const auto place = static_cast<int>(std::hash<std::string>()(host_identity()) % 1'000'000);
   const std::vector<int> devices = gathered(*fabric, 1000 * place + physical(current_device()));
   if (std::set(devices.begin(), devices.end()).size() < devices.size()) return ncclInvalidUsage;
   log_network();
