@@ -78,6 +78,8 @@ def test_lossless_has_the_bits_of_torchrun_and_fewer_bytes(bench, tmp_path):
     assert lossless["bytes_per_step"] < 0.9 * plain["bytes_per_step"]
     assert "| same " in said and "Count sockets: " in said and "2 of 2 rows passed" in said
     assert not list(tmp_path.glob("lockstep-bench-*"))
+    # The file of an earlier command may be replaced, so only the rows are wrong here.
+    assert "selects no row" in bench("--rows=none", status=2)[0]
 
 
 def test_bytes_are_those_of_each_format(bench):

@@ -88,6 +88,8 @@ class Bench:
         """Returns the fields of the JSON file that describe the machines and the measurement."""
         is_gpu = self.layout.device == "cuda"
         return {
+            # By this first key, data/hdf5/output_file.cpp knows that the file may be overwritten.
+            "ranks": self.layout.ranks,
             "lockstep": library().lockstep_version().decode(),
             "pytorch": str(torch.__version__),
             "device_name": torch.cuda.get_device_name(0) if is_gpu else f"{platform.machine()} CPU",

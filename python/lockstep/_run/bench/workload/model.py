@@ -10,6 +10,7 @@ from torch import Tensor, nn
 
 HEAD_WIDTH = 64
 INITIAL_DEVIATION = 0.02  # GPT-2's
+EPSILON = 1e-5  # Llama 2's
 
 
 class Size(NamedTuple):
@@ -34,13 +35,25 @@ def causal_attention(queries: Tensor, keys: Tensor, values: Tensor) -> Tensor:
     return scores.masked_fill(is_future, -math.inf).softmax(-1) @ values
 
 
+class RmsNorm(nn.Module):
+    """Root mean square normalisation in fp32, as in Llama. nn.RMSNorm needs PyTorch 2.4."""
+
+    def __init__(self, width: int) -> None:
+        super().__init__()
+        self.weight = nn.Parameter(torch.ones(width))
+
+    def forward(self, hidden: Tensor) -> Tensor:
+        mean_square = hidden.float().square().mean(-1, keepdim=True)
+        return self.weight * (hidden * torch.rsqrt(mean_square + EPSILON)).to(hidden.dtype)
+
+
 class Layer(nn.Module):
     def __init__(self, width: int) -> None:
         super().__init__()
-        self.attention_input = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, 3 * width))
+        self.attention_input = nn.Sequential(RmsNorm(width), nn.Linear(width, 3 * width))
         self.attention_output = nn.Linear(width, width)
         self.feed_forward = nn.Sequential(
-            nn.LayerNorm(width), nn.Linear(width, 4 * width), nn.GELU(), nn.Linear(4 * width, width)
+            RmsNorm(width), nn.Linear(width, 4 * width), nn.GELU(), nn.Linear(4 * width, width)
         )
 
     def forward(self, hidden: Tensor) -> Tensor:
@@ -60,7 +73,7 @@ class Transformer(nn.Module):
         self.positions = nn.Embedding(size.context, size.width)
         self.layers = nn.Sequential(*(Layer(size.width) for _ in range(size.layers)))
         self.output = nn.Sequential(
-            nn.LayerNorm(size.width), nn.Linear(size.width, size.vocabulary, bias=False)
+            RmsNorm(size.width), nn.Linear(size.width, size.vocabulary, bias=False)
         )
         for parameter in self.parameters():
             if parameter.dim() == 2:
