@@ -227,6 +227,13 @@ def test_ranks_share_only_a_single_gpu():
         plan(hosts=1, gpus=8, ranks=1)
 
 
+def test_lost_connection_is_the_cause_only_if_there_is_no_other():
+    find_cause = module("launch").find_cause
+    lost = "RuntimeError: Connection closed by peer"
+    assert find_cause(f"[rank0]: {lost}\n[rank1]: KeyError: 3\n") == "KeyError: 3"
+    assert find_cause(f"[rank0]: {lost}\nerrors.ChildFailedError: x\n") == lost
+
+
 def test_levels_are_those_of_the_timed_steps():
     history = [(1, "none"), (9, "int8"), (41, "int4")]
     assert module("results").levels_after(40, history) == ["int4"]

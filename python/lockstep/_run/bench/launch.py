@@ -30,7 +30,9 @@ CAUSES = (
     re.compile(r"(?<![\w.])(?![\w.]*ChildFailedError)[\w.]*(Error|Exception): .+"),
     re.compile(r"Signal \d+ \(SIG\w+\) received by PID \d+"),
 )
+LOST_PEER = re.compile(r"(closed|reset) by (remote )?peer|remote process exited|Broken pipe")
 LONGEST_CAUSE = 300  # characters
+REPORT_WITHIN_S = 5  # after one torchrun has failed, for the others to log how their ranks ended
 
 
 def copy_workload(directory: Path) -> None:
@@ -42,10 +44,16 @@ def copy_workload(directory: Path) -> None:
 
 def find_cause(log: str) -> str:
     """Returns the line of a log that best explains a failure, or "" if there is none."""
-    for pattern in CAUSES:
-        if found := pattern.search(log):
-            return found[0][:LONGEST_CAUSE]
-    return ""
+    lines = [found[0] for pattern in CAUSES for found in pattern.finditer(log)]
+    # A lost connection is usually the consequence of another rank's error.
+    causes = [line for line in lines if not LOST_PEER.search(line)] or lines
+    return causes[0][:LONGEST_CAUSE] if causes else ""
+
+
+def _await_reports(agents: Sequence[subprocess.Popen[bytes]]) -> None:
+    deadline = time.monotonic() + REPORT_WITHIN_S
+    while time.monotonic() < deadline and any(agent.poll() is None for agent in agents):
+        time.sleep(POLL_S)
 
 
 class Launch:
@@ -130,6 +138,7 @@ class Launch:
         while not hosts.has_failed(self.row.name):
             codes = [agent.poll() for agent in agents]
             if failed := [code for code in codes if code]:
+                _await_reports(agents)
                 return find_cause(self.read_logs()) or f"torchrun exited with code {failed[0]}"
             if None not in codes:
                 return ""
@@ -139,4 +148,5 @@ class Launch:
                 moment = f"after step {steps}" if steps else "before the end of step 1"
                 return f"no progress for {self.request.timeout_s:g} s {moment}"
             time.sleep(POLL_S)
+        _await_reports(agents)
         return find_cause(self.read_logs())

@@ -49,7 +49,7 @@ class Column(NamedTuple):
 COLUMNS = (
     Column("Style", "<", 5, lambda result: result.style),
     Column("Variant", "<", 9, lambda result: result.variant),
-    Column("Step (ms)", ">", 20, _step),
+    Column("Step (ms)", ">", 22, _step),
     Column("Speedup", ">", 7, lambda result: _number(result.speedup, 2)),
     Column("MB/step", ">", 7, lambda result: _number(result.bytes_per_step, 2, 1e6)),
     Column("Count", "<", 7, lambda result: result.bytes_counted_by or MISSING),
