@@ -105,6 +105,7 @@ extern "C" int lockstep_private_choose_compressor(comm::AutoChoice** choice, con
                 {"steps", decision.steps},
                 {"parts", decision.parts},
                 {"note", decision.note},
+                {"is_trying", decision.is_trying},
                 {"is_steady", decision.is_steady}},
                json);
   });

@@ -18,6 +18,8 @@ constexpr double kClearGain = 0.25, kClearGain_s = 0.02;
 constexpr std::int64_t kFewestSteps = 5, kWindow = 8, kHistory = 32;
 /// The first rest. Each further one is twice as long, so that failed trials take a vanishing share of a run.
 constexpr std::int64_t kRestSteps = 400;
+/// A review waits for so many steps, until the start of a run no longer slows them.
+constexpr std::int64_t kReviewSteps = 300;
 /// The shortest transfer of a probe exceeds a time slice. All probes take this share of the run.
 constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.01;
 /// A part of the exchange takes up to three rounds, so it should last several times as long.
@@ -135,9 +137,90 @@ bool AutoChoice::confirms(std::size_t best, double gain_s) {
   return earlier != level_ && at_level_ >= kFewestSteps;
 }
 
-/// A coarser level must have made the step shorter, and a finer one not much longer.
-bool AutoChoice::has_failed(const Trial& trial, double cost_s) const {
-  return trial.cost_s - cost_s < (trial.level < level_ ? kMargin / 2 : -kMargin) * step_s();
+/// Returns the times of the latest steps at the current level.
+std::vector<double> AutoChoice::latest_block() const {
+  std::vector<double> steps_s(static_cast<std::size_t>(std::min(at_level_, kWindow)));
+  std::transform(steps_.end() - std::ssize(steps_s), steps_.end(), steps_s.begin(),
+                 [](const StepTime& each) { return each.step_s; });
+  return steps_s;
+}
+
+/// Returns how long those steps take apart from their waits.
+double AutoChoice::latest_work_s() const {
+  return median_of(steps_, std::min(at_level_, kWindow),
+                   [](const StepTime& each) { return each.step_s - each.wait_s; });
+}
+
+/// A coarser level must make the step shorter, and a predicted finer one not much longer.
+AutoDecision AutoChoice::begin_trial(std::size_t level, const std::vector<LevelCost>& levels,
+                                     bool is_review) {
+  const LevelCost& own = levels[level_];
+  const double needed_s = (level > level_ || is_review ? kMargin / 2 : kMargin) * (latest_work_s() + wait_s_);
+  trial_ = Trial{.earlier = level_,
+                 .tried = level,
+                 .steps = LevelComparison(level > level_, needed_s),
+                 .is_review = is_review,
+                 .earlier_cost_s = predicted_waits(levels)[level_],
+                 .earlier_work_s = latest_work_s(),
+                 .earlier_link_s = std::min(transfer_s_, most_transfer_s(own)) * own.share};
+  trial_->steps.add_block(latest_block());
+  review_.reset();
+  AutoDecision decision = move_to(level, levels[level], "");
+  decision.is_trying = is_review;
+  return decision;
+}
+
+/// Returns whether the work has become shorter since the trial began, which flatters the tried level.
+bool AutoChoice::has_sped_up(const Trial& trial) const {
+  return trial.earlier_work_s - latest_work_s() > kMargin * step_s();
+}
+
+/// Returns the level that has won the trial, or nothing if the other level has to run another block.
+std::optional<std::size_t> AutoChoice::winner(const Trial& trial,
+                                              const std::vector<LevelCost>& levels) const {
+  const auto [finer, coarser] = std::minmax(trial.earlier, trial.tried);
+  const double saved_s = trial.earlier_cost_s - trial.tried_cost_s;
+  const bool waits_favour_coarser =
+      trial.tried == coarser ? saved_s >= kMargin / 2 * step_s() : -saved_s >= kMargin * step_s();
+  // However noisy the steps are, a level cannot gain more than the time that it takes off the link.
+  const double most_gain_s = transfer_s_ * (levels[finer].share - levels[coarser].share);
+  if (!waits_favour_coarser && most_gain_s < kMargin / 2 * step_s()) return finer;
+  if (trial.tried == finer && trial.steps.blocks() == 2 && has_sped_up(trial)) return std::nullopt;
+  const LevelComparison::Verdict verdict = trial.steps.verdict(waits_favour_coarser);
+  if (verdict == LevelComparison::Verdict::open) return std::nullopt;
+  return verdict == LevelComparison::Verdict::coarser ? coarser : finer;
+}
+
+/// Ends a block of the trial. Returns a move to the level of the next block or to the winner, if one is due.
+std::optional<AutoDecision> AutoChoice::continue_trial(Trial trial, const std::vector<LevelCost>& levels) {
+  (level_ == trial.tried ? trial.tried_cost_s : trial.earlier_cost_s) = predicted_waits(levels)[level_];
+  trial.steps.add_block(latest_block());
+  const std::optional<std::size_t> won = winner(trial, levels);
+  const std::size_t next = won.value_or(level_ == trial.tried ? trial.earlier : trial.tried);
+  if (won) note_outcome(trial, *won);
+  const bool is_undone = won == trial.earlier && !trial.is_review;
+  const char* reason = is_undone ? ". It returns, because the last change has not helped" : "";
+  const bool is_news = !trial.is_review || won == trial.tried;
+  if (!won) trial_ = std::move(trial);
+  std::optional<AutoDecision> decision;
+  if (next != level_) decision = move_to(next, levels[next], reason);
+  reason_ = reason, has_note_ = is_news;
+  if (decision) decision->is_trying = true, decision->note = is_news ? selection() : "";
+  return decision;
+}
+
+/// Begins a rest if the steps have contradicted the prediction. If a coarser level has won with one block,
+/// while the work became shorter by itself, that drift may hide what the level costs, so it plans a review.
+/// A step that is shorter than the earlier level's transfers needs none.
+void AutoChoice::note_outcome(const Trial& trial, std::size_t winner) {
+  if (winner == (trial.is_review ? trial.tried : trial.earlier)) {
+    rest_steps_ = std::max(2 * rest_steps_, kRestSteps);
+    rest_until_ = count_ + rest_steps_;
+    rest_step_s_ = compute_s_ + (winner == trial.tried ? trial.tried_cost_s : trial.earlier_cost_s);
+  } else if (winner > trial.earlier && trial.steps.blocks() == 2) {
+    if (has_sped_up(trial) && latest_work_s() + wait_s_ > trial.earlier_link_s)
+      review_ = Review{.level = trial.earlier, .step = count_ + kReviewSteps};
+  }
 }
 
 AutoDecision AutoChoice::move_to(std::size_t level, const LevelCost& cost, const char* reason) {
@@ -164,40 +247,35 @@ int AutoChoice::parts(const LevelCost& level) const {
   return static_cast<int>(std::clamp(busy_s / (kLatenciesPerPart * probe_.latency_s), 1.0, kMostParts));
 }
 
-/// First it evaluates a finished trial, then it moves if a new probe confirms that, and else it may request a
-/// probe. A rest ends early if the steps have become twice as long.
+/// First it continues a trial, then it begins one if a new probe confirms a move or a review is due, and else
+/// it may request a probe. A rest ends early if the steps have become twice as long.
 AutoDecision AutoChoice::decide(const std::vector<LevelCost>& levels) {
+  if (trial_ && std::max(trial_->earlier, trial_->tried) >= levels.size()) trial_.reset();
   if (level_ >= levels.size()) {
-    trial_.reset();
+    review_.reset();
     return move_to(levels.size() - 1, levels.back(), "");
   }
   if (at_level_ == 0) return {.level = level_, .note = has_note_ ? selection() : ""};
-  const std::vector<double> waits = predicted_waits(levels);
-  const Trial own{level_, waits[level_]};
   if (trial_ && at_level_ >= kFewestSteps) {
-    const Trial earlier = *std::exchange(trial_, std::nullopt);
-    if (earlier.level < levels.size() && has_failed(earlier, own.cost_s)) {
-      rest_steps_ = std::max(2 * rest_steps_, kRestSteps);
-      trial_ = own, rest_until_ = count_ + rest_steps_, rest_step_s_ = compute_s_ + earlier.cost_s;
-      return move_to(earlier.level, levels[earlier.level],
-                     ". It returns, because the last change has not helped");
-    }
+    Trial trial = std::move(*trial_);
+    trial_.reset();
+    if (std::optional<AutoDecision> move = continue_trial(std::move(trial), levels)) return *move;
   }
+  const std::vector<double> waits = predicted_waits(levels);
   const bool rests = count_ < rest_until_ && step_s() < 2 * rest_step_s_;
   const std::size_t best = trial_ || rests ? level_ : best_level(waits);
-  if (std::exchange(has_new_probe_, false) && confirms(best, own.cost_s - waits[best])) {
-    trial_ = own;
-    return move_to(best, levels[best], "");
-  }
+  if (std::exchange(has_new_probe_, false) && confirms(best, waits[level_] - waits[best]))
+    return begin_trial(best, levels, false);
+  if (review_ && count_ >= review_->step) return begin_trial(review_->level, levels, true);
   const double share = std::min(next_probe(levels[level_], best != level_), 1.0);
   if (share > 0) probing_until_ = count_ + kHistory;
   const bool is_steady = at_level_ >= kFewestSteps && count_ >= probing_until_;
-  AutoDecision decision{level_,
-                        share,
-                        is_steady ? int{kWindow} : 1,
-                        has_note_ ? selection() : "",
-                        is_steady,
-                        parts(levels[level_])};
+  AutoDecision decision{.level = level_,
+                        .probe_share = share,
+                        .steps = is_steady ? int{kWindow} : 1,
+                        .note = has_note_ ? selection() : "",
+                        .is_steady = is_steady,
+                        .parts = parts(levels[level_])};
   has_note_ = has_note_ && !is_steady;
   return decision;
 }

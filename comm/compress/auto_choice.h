@@ -1,8 +1,8 @@
 // The decisions of compress.name=auto, for `lockstep train`, scripts and own loops. A *level* is an index
 // into kAutoLevels. The caller times how long each step waits for the exchange. On request it also times a
 // *probe*: exact all-reduces of up to a share of the gradients' bytes, on the idle link. From both,
-// AutoChoice predicts the wait at every level, so it never compares whole steps of different times. Each
-// move is a *trial*: if the measured wait contradicts the prediction, it is undone, and a *rest* follows.
+// AutoChoice predicts the wait at every level. That only proposes a move. Each move is a *trial*, which whole
+// steps decide (level_comparison.h). If they contradict the prediction, a *rest* without moves follows.
 #pragma once
 
 #include <array>
@@ -11,6 +11,8 @@
 #include <optional>
 #include <string>
 #include <vector>
+
+#include "comm/compress/level_comparison.h"
 
 namespace lockstep::comm {
 
@@ -47,7 +49,8 @@ struct AutoDecision {
   int steps = 1;           ///< until the next decision
   std::string note;        ///< on the latest change, for the log; empty after the first steady decision
   bool is_steady = false;
-  int parts = 0;  ///< the most that the exchange should have, given the latency; 0 before a probe
+  bool is_trying = false;  ///< the level has changed within a trial, so the previous note is void
+  int parts = 0;           ///< the most that the exchange should have, given the latency; 0 before a probe
 };
 
 struct CompressorChoice {
@@ -68,10 +71,18 @@ class AutoChoice {
   [[nodiscard]] std::size_t level() const { return level_; }
 
  private:
-  /// The level before a move, and what it cost per step.
   struct Trial {
+    std::size_t earlier = 0, tried = 0;
+    LevelComparison steps;
+    bool is_review = false;  ///< it repeats a trial that a drift may have decided, and follows no prediction
+    double earlier_cost_s = 0, tried_cost_s = 0;  ///< the waits with the encoding, in their latest blocks
+    double earlier_work_s = 0;                    ///< the rest of a step, before the trial
+    double earlier_link_s = 0;                    ///< the transfers of a step, before the trial
+  };
+  /// The level that a review will try, and when.
+  struct Review {
     std::size_t level = 0;
-    double cost_s = 0;
+    std::int64_t step = 0;
   };
 
   [[nodiscard]] double step_s() const { return compute_s_ + wait_s_; }
@@ -80,7 +91,15 @@ class AutoChoice {
   [[nodiscard]] std::vector<double> predicted_waits(const std::vector<LevelCost>& levels) const;
   [[nodiscard]] std::size_t best_level(const std::vector<double>& waits) const;
   [[nodiscard]] bool confirms(std::size_t best, double gain_s);
-  [[nodiscard]] bool has_failed(const Trial& trial, double cost_s) const;
+  [[nodiscard]] std::vector<double> latest_block() const;
+  [[nodiscard]] double latest_work_s() const;
+  [[nodiscard]] AutoDecision begin_trial(std::size_t level, const std::vector<LevelCost>& levels,
+                                         bool is_review);
+  [[nodiscard]] bool has_sped_up(const Trial& trial) const;
+  [[nodiscard]] std::optional<std::size_t> winner(const Trial& trial,
+                                                  const std::vector<LevelCost>& levels) const;
+  [[nodiscard]] std::optional<AutoDecision> continue_trial(Trial trial, const std::vector<LevelCost>& levels);
+  void note_outcome(const Trial& trial, std::size_t winner);
   [[nodiscard]] AutoDecision move_to(std::size_t level, const LevelCost& cost, const char* reason);
   [[nodiscard]] double next_probe(const LevelCost& own, bool wants_move);
   [[nodiscard]] int parts(const LevelCost& level) const;
@@ -101,6 +120,7 @@ class AutoChoice {
   double debt_s_ = 0;               ///< the time of the probes beyond their allowance
   std::int64_t probing_until_ = 0;  ///< a probe that has not arrived by then is lost
   std::optional<Trial> trial_;
+  std::optional<Review> review_;
   std::int64_t rest_steps_ = 0, rest_until_ = 0;
   double rest_step_s_ = 0;  ///< the rest holds only for steps like this one
 };

@@ -130,7 +130,8 @@ class Choice:
             "choose_compressor", byref(self.handle), json.dumps(request).encode()
         )
         if reply["level"] != self.name:
-            if self.has_changed:  # the first steps are no selection
+            # Neither the first steps nor the turns within a trial are a selection.
+            if self.has_changed and not reply["is_trying"]:
                 self.flush()
             self.has_changed = True
         self.note = reply["note"]

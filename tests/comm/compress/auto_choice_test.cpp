@@ -36,12 +36,16 @@ struct Job {
   std::function<double(int)> held = [](int) { return 0.0; };  ///< the share that the audit keeps at 4 bits
   std::function<double(int)> probe_error = [](int) { return 1.0; };  ///< multiplies a probe's transfers
   double wait_noise_s = 0;  ///< a busy machine adds up to this to every fourth wait
+  double unseen_s = 0;      ///< a cost of compressing that slows the computation, and is no wait
+  double unseen_link = 0;   ///< likewise, the computation loses this share of the time on the link
+  std::function<double(int)> slowdown = [](int) { return 1.0; };  ///< of the computation, by other programs
   std::uint64_t seed = 1;
 };
 
 struct Outcome {
   double total_s = 0, probing_s = 0;
   int parts = 0;
+  int selections = 0;  ///< the changes and the returns, without the turns within a trial
   std::vector<std::size_t> levels;
   std::vector<std::string> notes;
   [[nodiscard]] int changes() const {
@@ -76,6 +80,7 @@ class Training {
       compute_s = std::max(compute_s, 1 + job_.straggling * uniform(random_) * uniform(random_));
     compute_s *= job_.compute_s * (1 + job_.variation * (2 * uniform(random_) - 1));
     compute_s *= (1 + job_.growth * number / kSteps) * (number < job_.jump_step ? 1 : 100);
+    compute_s *= job_.slowdown(number);
     const double backward_s = job_.backward * compute_s;
     const double bytes_s =
         job_.transfer_s(number) * share(number, level, age) * (0.9 + 0.2 * uniform(random_));
@@ -89,6 +94,7 @@ class Training {
     if (uniform(noise_) < 0.25) done_s += job_.wait_noise_s * uniform(noise_);
     const double wait_s = done_s - backward_s + (level > 0 ? job_.unknown_s : 0) + last * encode_s(level);
     const double pause_s = (number < job_.slow_steps ? 10 : 0) + (number % 200 == 199 ? 20 : 0);
+    compute_s += (level > 0 ? job_.unseen_s : 0) + job_.unseen_link * bytes_s;
     return {compute_s + pause_s * job_.compute_s + wait_s + (1 - last) * encode_s(level), wait_s,
             backward_s * (1 - 1.0 / job_.buckets), last};
   }
@@ -147,6 +153,8 @@ Outcome train(const Job& job, std::size_t first_level = 0) {
     decision = choice.decide(training.levels(step, audited));
     due = step + decision.steps;
     if (decision.level != level) at_level = -1, outcome.parts = decision.parts;
+    const bool is_selection = !decision.is_trying || decision.note.contains("has not helped");
+    outcome.selections += decision.level != level && is_selection ? 1 : 0;
     if (decision.is_steady && !decision.note.empty()) outcome.notes.push_back(decision.note);
     if (decision.probe_share > 0) {
       probes.push_back(training.probe(step, decision.probe_share));
@@ -197,14 +205,15 @@ TEST(AutoChoice, drawn_trainings_take_about_the_time_of_their_best_level) {
     const auto compressed = kSteps - std::ranges::count(outcome.levels, 0);
     needless += compressed > kSteps / 50 && gain < 0.01 ? 1 : 0;
     missed += gain > 0.15 && outcome.total_s > (1 - gain / 2) * fixed[0] ? 1 : 0;
-    restless += outcome.changes() > 6 ? 1 : 0;
+    restless += outcome.selections > 6 ? 1 : 0;
     ratios.push_back(outcome.total_s / best_s);
     sum += ratios.back(), exact_sum += fixed[0] / best_s, coarsest_sum += fixed.back() / best_s;
   }
   std::ranges::sort(ratios);
-  std::cout << needless << " needless, " << missed << " missed, " << restless << " with over 6 changes; time "
-            << sum / kRuns << ", p95 " << ratios[kRuns * 95 / 100] << ", at most " << ratios.back()
-            << "; always exact " << exact_sum / kRuns << ", always coarsest " << coarsest_sum / kRuns << '\n';
+  std::cout << needless << " needless, " << missed << " missed, " << restless
+            << " with over 6 selections; time " << sum / kRuns << ", p95 " << ratios[kRuns * 95 / 100]
+            << ", at most " << ratios.back() << "; always exact " << exact_sum / kRuns << ", always coarsest "
+            << coarsest_sum / kRuns << '\n';
   EXPECT_LE(needless, kRuns / 100);
   EXPECT_LE(missed, kRuns / 50);
   EXPECT_LE(restless, kRuns / 100);
@@ -302,6 +311,48 @@ TEST(AutoChoice, undoes_a_level_that_takes_more_round_trips_and_tries_ever_less_
 TEST(AutoChoice, undoes_a_level_that_gains_nothing) {
   const Outcome outcome = train({.transfer_s = [](int) { return 0.05; }, .unknown_s = 0.042, .buckets = 1});
   EXPECT_LT(kSteps - std::ranges::count(outcome.levels, 0), 50);
+}
+
+TEST(AutoChoice, undoes_a_level_that_shortens_the_wait_but_lengthens_the_step) {
+  Job job{.transfer_s = [](int) { return 0.05; }, .buckets = 1};
+  EXPECT_GT(train(job).levels.back(), 0U);
+  job.unseen_s = 0.06;
+  EXPECT_LE(kSteps - std::ranges::count(train(job).levels, 0), 4 * (kFillSteps + 5));  // two trials
+}
+
+TEST(AutoChoice, reviews_a_level_whose_cost_a_slow_start_has_hidden) {
+  Job job{.transfer_s = [](int) { return 0.15; }, .buckets = 1, .unseen_s = 0.2};
+  job.slowdown = [](int step) { return step < 8 ? 3.0 : 1.0; };
+  const Outcome outcome = train(job);
+  EXPECT_GT(outcome.levels[100], 0U);
+  EXPECT_EQ(outcome.levels[400], 0U);
+  job.unseen_s = 0;
+  EXPECT_LT(std::ranges::count(train(job).levels, 0), 25);
+}
+
+TEST(AutoChoice, keeps_a_good_level_although_the_machine_slows_down_at_the_change) {
+  Job job{.transfer_s = [](int) { return 0.1; }, .buckets = 1};
+  job.slowdown = [](int step) { return step < 8 ? 1.0 : 2.0; };
+  const Outcome outcome = train(job);
+  EXPECT_LT(std::ranges::count(outcome.levels, 0), 25);
+  for (const std::string& note : outcome.notes) EXPECT_FALSE(note.contains("has not helped")) << note;
+}
+
+/// The transfers take a core from the computation, so the waits alone make `none` look good enough.
+TEST(AutoChoice, bursts_of_another_program_rarely_undo_a_good_level) {
+  constexpr int kRuns = 200;
+  int good = 0;
+  for (std::uint64_t seed = 0; seed < kRuns; ++seed) {
+    std::mt19937_64 random(seed);
+    std::vector<double> factors;
+    for (bool is_busy = seed % 2 == 0; std::ssize(factors) < kSteps; is_busy = !is_busy)
+      factors.insert(factors.end(), 1 + random() % 6, is_busy ? 1.5 : 1.0);
+    Job job{.transfer_s = [](int) { return 0.17; }, .encode_s = 0.01, .unseen_link = 0.3, .seed = seed};
+    job.slowdown = [&](int step) { return factors.at(static_cast<std::size_t>(step)); };
+    good += std::ranges::count(train(job).levels, 0) < kSteps / 10 ? 1 : 0;
+  }
+  std::cout << good << " of " << kRuns << " keep a level\n";
+  EXPECT_GE(good, kRuns * 9 / 10);
 }
 
 TEST(AutoChoice, ends_a_rest_if_the_link_becomes_much_slower) {
