@@ -123,6 +123,16 @@ def with_growing_margin(attempt):
     return attempt(16)
 
 
+@pytest.fixture(autouse="SIMULATED_GPU_BUILD" in os.environ)
+def further_contexts(tmp_path_factory, monkeypatch):
+    """Fails a test on the simulated GPU in which a process has opened a second GPU. A test that
+    does so on purpose removes the file that this yields."""
+    log = tmp_path_factory.mktemp("contexts") / "log"
+    monkeypatch.setenv("SIMULATED_GPU_CONTEXT_LOG", str(log))
+    yield log
+    assert not log.exists(), log.read_text()
+
+
 @pytest.fixture
 def lockstep(tmp_path):
     """Runs the command in the test's directory: lockstep("train", "net.py", ranks=2)."""

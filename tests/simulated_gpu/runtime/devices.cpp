@@ -7,6 +7,7 @@
 #include <cstdio>
 #include <cstdlib>
 #include <cstring>
+#include <fstream>
 #include <sstream>
 #include <utility>
 #include <vector>
@@ -121,7 +122,13 @@ bool has_context(int device) { return (counters.contexts >> physical(device) & 1
 /// The context is created on first use [Programming Guide, "Initialization"].
 cudaError_t use_context() {
   if (const cudaError_t status = check(device_of_thread)) return status;
-  if (!has_context(device_of_thread)) counters.contexts |= std::int64_t{1} << physical(device_of_thread);
+  if (has_context(device_of_thread)) return cudaSuccess;
+  const std::int64_t own = std::int64_t{1} << physical(device_of_thread);
+  const bool has_other = (counters.contexts.fetch_or(own) & ~own) != 0;
+  if (const char* log = std::getenv("SIMULATED_GPU_CONTEXT_LOG"); log != nullptr && has_other) {
+    std::ofstream(log, std::ios::app)
+        << "process " << getpid() << " has a further context on GPU " << physical(device_of_thread) << '\n';
+  }
   return cudaSuccess;
 }
 

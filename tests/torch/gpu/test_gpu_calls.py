@@ -4,6 +4,7 @@ import re
 
 import pytest
 import torch
+from harness import overrides
 from scripted import SCRIPTS
 
 START = """
@@ -73,3 +74,82 @@ def test_a_wait_for_a_later_call_covers_the_earlier_ones(scripts):
         e for e in scripts.read("summary.json")["bytes_per_step"] if e["kind"] == "weights"
     )
     assert weights["sent"] == 0  # so Lockstep has executed the gathers
+
+
+@pytest.mark.parametrize("order", ORDERS)
+def test_each_method_of_a_handle_gives_what_nccls_gives(scripts, order):
+    script = SCRIPTS / "handles.py", "cuda", order
+    scripts.torchrun(*script, "nccl", ranks=2)
+    settings = "debug.link=100Gbit,1us", "compress.name=int8", "collectives.lossless=true"
+    scripts.run(*overrides(settings), *script, "own", ranks=2)
+    for expected, seen in zip(scripts.saved("nccl", 2), scripts.saved("own", 2)):
+        assert len(seen) == 15
+        for use, (total, gathered, modules) in seen.items():
+            assert all(each.startswith("lockstep") for each in modules), use
+            torch.testing.assert_close(total, expected[use][0], rtol=0.02, atol=0, msg=use)
+            assert torch.equal(gathered, expected[use][1]), use
+
+
+PEAK = """
+import sys, torch, torch.distributed as dist, torch.distributed._functional_collectives as functional
+import simulated_gpu as gpu
+dist.init_process_group("nccl")
+rank = dist.get_rank()
+torch.cuda.set_device(rank)
+weight = torch.nn.Parameter(torch.zeros({shape}, device="cuda"))
+optimizer = torch.optim.SGD([weight], lr=0)
+for step in range({steps}):
+    optimizer.zero_grad()
+    if step == {steps} - 3:
+        torch.cuda.reset_peak_memory_stats()
+    (weight.sum() * (rank + 1.0)).backward()
+    {call}
+    optimizer.step()
+torch.save((torch.cuda.max_memory_allocated(), weight.grad[::97].cpu()), f"{{sys.argv[1]}}.{{rank}}")
+"""
+
+
+@pytest.mark.parametrize("settings", [[], ["compress.name=int8"]], ids=["counted", "offered"])
+def test_a_functional_collective_takes_no_more_memory_than_under_torchrun(scripts, settings):
+    call = "functional.all_reduce(weight.data, 'sum', dist.group.WORLD).wait()"
+    scripts.write(PEAK.format(shape=(512, 512), steps=7, call=call))
+    scripts.torchrun("train.py", "plain", ranks=2)
+    scripts.run(*overrides(settings), "train.py", "own", ranks=2)
+    (plain, _), (own, _) = (scripts.saved(each, 2)[0] for each in ("plain", "own"))
+    assert own - plain < 512 * 512  # a quarter of the output
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "dist.all_reduce(weight.grad)",
+        "dist.reduce_scatter_tensor(weight.grad.chunk(2)[rank], weight.grad)",
+    ],
+    ids=["all_reduce", "reduce_scatter"],
+)
+def test_a_large_sum_is_compressed_in_pieces_with_the_same_result(scripts, call):
+    """The gradient has 1 MiB, and a piece a sixteenth of that."""
+    cut = """
+    from lockstep._run.compression import device_exchange, reduce_scatter
+    for module in (device_exchange, reduce_scatter) * (sys.argv[1] == "cut"):
+        module.PIECE_VALUES = module.SMALL_PIECE_VALUES = 1 << 14
+    """
+    script = PEAK.format(shape=(512, 512), steps=14, call=call).replace(
+        "weight.sum() * (rank + 1.0)", "weight.view(-1) @ scales"
+    )
+    scales = "scales = torch.randn(512 * 512, generator=torch.Generator().manual_seed(rank)).cuda()"
+    scripts.write("import sys", cut, script.replace("for step", f"{scales}\nfor step", 1))
+    for name in "whole", "cut":
+        scripts.run("--set=compress.name=int8", "train.py", name, ranks=2)
+        assert "int8 sends" in scripts.log
+    (whole_peak, whole), (cut_peak, cut) = (scripts.saved(each, 2)[0] for each in ("whole", "cut"))
+    assert torch.equal(whole, cut) and cut_peak < whole_peak
+
+
+def test_a_reduce_scatter_that_does_not_fit_stays_exact(scripts):
+    call = "dist.reduce_scatter_tensor(weight.grad.chunk(2)[rank], weight.grad)"
+    full = "import torch; torch.cuda.mem_get_info = lambda _: (0, 1 << 40)"
+    peak = "torch.cuda.max_memory_allocated = torch.cuda.memory_reserved"
+    scripts.write(full, peak, PEAK.format(shape=(512, 512), steps=14, call=call))
+    scripts.run("--set=compress.name=int8", "train.py", "own", ranks=2)
+    assert "MiB of GPU memory" in scripts.warnings()[0] and "int8 sends" not in scripts.log

@@ -84,6 +84,12 @@ def test_waits_copies_and_contexts_are_counted(scripts):
     )
 
 
+def test_a_context_on_a_second_gpu_is_logged(scripts, further_contexts):
+    run(scripts, "torch.ones(1, device='cuda:0'), torch.ones(1, device='cuda:3')")
+    assert "a further context on GPU 3" in further_contexts.read_text()
+    further_contexts.unlink()
+
+
 def test_a_graph_replays_its_work_and_a_wait_breaks_its_capture(scripts):
     run(
         scripts,
