@@ -100,19 +100,20 @@ weight = torch.nn.Parameter(torch.zeros({shape}, device="cuda"))
 optimizer = torch.optim.SGD([weight], lr=0)
 for step in range({steps}):
     optimizer.zero_grad()
-    if step == {steps} - 3:
-        torch.cuda.reset_peak_memory_stats()
     (weight.sum() * (rank + 1.0)).backward()
+    torch.cuda.reset_peak_memory_stats()
+    before = torch.cuda.memory_allocated()
     {call}
+    peak = torch.cuda.max_memory_allocated() - before
     optimizer.step()
-torch.save((torch.cuda.max_memory_allocated(), weight.grad[::97].cpu()), f"{{sys.argv[1]}}.{{rank}}")
+torch.save((peak, weight.grad[::97].cpu()), f"{{sys.argv[1]}}.{{rank}}")
 """
 
 
 @pytest.mark.parametrize("settings", [[], ["compress.name=int8"]], ids=["counted", "offered"])
 def test_a_functional_collective_takes_no_more_memory_than_under_torchrun(scripts, settings):
     call = "functional.all_reduce(weight.data, 'sum', dist.group.WORLD).wait()"
-    scripts.write(PEAK.format(shape=(512, 512), steps=7, call=call))
+    scripts.write(PEAK.format(shape=(512, 512), steps=12, call=call))
     scripts.torchrun("train.py", "plain", ranks=2)
     scripts.run(*overrides(settings), "train.py", "own", ranks=2)
     (plain, _), (own, _) = (scripts.saved(each, 2)[0] for each in ("plain", "own"))
@@ -134,7 +135,7 @@ def test_a_large_sum_is_compressed_in_pieces_with_the_same_result(scripts, call)
     for module in (device_exchange, reduce_scatter) * (sys.argv[1] == "cut"):
         module.PIECE_VALUES = module.SMALL_PIECE_VALUES = 1 << 14
     """
-    script = PEAK.format(shape=(512, 512), steps=14, call=call).replace(
+    script = PEAK.format(shape=(512, 512), steps=20, call=call).replace(
         "weight.sum() * (rank + 1.0)", "weight.view(-1) @ scales"
     )
     scales = "scales = torch.randn(512 * 512, generator=torch.Generator().manual_seed(rank)).cuda()"
@@ -143,7 +144,7 @@ def test_a_large_sum_is_compressed_in_pieces_with_the_same_result(scripts, call)
         scripts.run("--set=compress.name=int8", "train.py", name, ranks=2)
         assert "int8 sends" in scripts.log
     (whole_peak, whole), (cut_peak, cut) = (scripts.saved(each, 2)[0] for each in ("whole", "cut"))
-    assert torch.equal(whole, cut) and cut_peak < whole_peak
+    assert torch.equal(whole, cut) and cut_peak < whole_peak / 4
 
 
 def test_a_reduce_scatter_that_does_not_fit_stays_exact(scripts):
