@@ -1,5 +1,5 @@
-"""handles.py DEVICE ORDER NAME: uses every method of Work and of its future on sums and gathers, and
-saves what each returns and what the script then reads. It runs under torchrun too."""
+"""handles.py DEVICE ORDER NAME: uses every method of Work and of its future on sums and
+gathers, and saves what the script then reads. It runs under torchrun too."""
 
 import datetime
 import os

@@ -37,12 +37,19 @@ class Receiver(Protocol):
     def waiting(self) -> Any: ...
 
 
-def _output_view(collective: str, source: Tensor, ranks: int) -> Tensor:
-    """Returns a stand-in with the shape of the collective's result for this input. It repeats one
-    value of the input, so it takes no memory."""
-    rows = {ALL_GATHER: len(source) * ranks, REDUCE_SCATTER: len(source) // ranks}
-    shape = rows.get(collective, len(source)), *source.shape[1:]
-    return source.detach().as_strided(shape, [0] * source.ndim)
+def _output_views(collective: str, inputs: list[Tensor], ranks: int) -> list[Tensor]:
+    """Returns stand-ins with the shapes of the collective's results. Each repeats one value of its
+    input, so it takes no memory."""
+    views = []
+    for source in inputs:
+        rows = {ALL_GATHER: len(source) * ranks, REDUCE_SCATTER: len(source) // ranks}
+        shape = rows.get(collective, len(source)), *source.shape[1:]
+        views.append(source.detach().as_strided(shape, [0] * source.ndim))
+    return views
+
+
+def _allocated(views: list[Tensor]) -> list[Tensor]:
+    return [each.new_empty(each.shape) for each in views]
 
 
 def _free_and_call(tensors: list[Tensor], backend: Any) -> Any:
@@ -96,13 +103,13 @@ class Operators:
         if not (self.receiver.is_watching and is_known and group is not None):
             return backend()
         given = inputs if name.endswith("_") else tensors_in(out)
-        outputs = given or [_output_view(collective, each, group.size()) for each in inputs]
+        outputs = given or _output_views(collective, inputs, group.size())
         call, is_ordinary = _call_of(collective, group, inputs, outputs, arguments[1])
         lane = None
         if self.receiver.has_lanes and is_ordinary:
             lane = self.receiver.lane_of(group, collective, call.wholes)
         if lane is not None and not given:
-            outputs = [each.new_empty(each.shape) for each in outputs]
+            outputs = _allocated(outputs)
             call, _ = _call_of(collective, group, inputs, outputs, arguments[1])
             backend = functools.partial(_free_and_call, outputs, backend)
         result = self.receiver.run(call, lane, backend)

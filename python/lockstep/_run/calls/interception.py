@@ -151,9 +151,7 @@ class Interception(Observer):
         setting has changed the traffic, and otherwise only the first ones and a few samples."""
         marks, context = self.marks, self.context
         marks.steps, marks.events, marks.has_gradients = marks.steps + 1, marks.events + 1, False
-        for _, device in self.in_flight:
-            if device.type == "cuda":
-                marks.stream = torch.cuda.current_stream(device)
+        self._note_compute_stream()
         self.in_flight.clear()
         self.order.keep(self.lanes.values())
         is_changed = any(each.plan.label for each in context.averages)
@@ -169,6 +167,12 @@ class Interception(Observer):
             self.operators.register() if self.ledger.is_counting else self.operators.remove()
         if not self.passes.has_optimizer:
             self.on_step(marks.steps)
+
+    def _note_compute_stream(self) -> None:
+        """Takes the stream that is current at the end of a step for the one that computes."""
+        for _, device in self.in_flight:
+            if device.type == "cuda":
+                self.marks.stream = torch.cuda.current_stream(device)
 
     def lane_of(self, group: Any, collective: str, wholes: Any) -> Lane | None:
         """Counts a call in its lane and returns the lane. Returns None if no lane suits the call,

@@ -322,17 +322,19 @@ class Average:
         begins = accumulates and self.increments is None
         has_state = has_exchange and (was_exact or self.exchange is None)
         is_due = was_exact or has_state or begins or not self.knows_peak
-        if self.plan.label and is_due and any(each.is_cuda for each in parameters.values()):
-            lasting = memory.lasting_bytes(self.plan, parameters, has_state, begins)
-            self._check_gpu_memory(parameters, lasting)
+        if self.plan.label and is_due:
+            self._check_gpu_memory(parameters, has_state, has_bases=begins)
         if not (accumulates and self.plan.label):
             self.increments = None
         elif begins:
             self.increments = Increments(self._sum, self.ranks.size)
 
-    def _check_gpu_memory(self, parameters: Tensors, lasting: int) -> None:
-        """Collective. Turns compression off unless all GPUs have room for these further bytes and
-        for a piece. Sets `has_room` and `knows_peak`."""
+    def _check_gpu_memory(self, parameters: Tensors, has_state: bool, has_bases: bool) -> None:
+        """Collective. Turns compression off unless all GPUs have room for a piece, and for what
+        memory.lasting_bytes() counts. Sets `has_room` and `knows_peak`."""
+        if not any(each.is_cuda for each in parameters.values()):
+            return
+        lasting = memory.lasting_bytes(self.plan, parameters, has_state, has_bases)
         room = memory.room_bytes(parameters)
         if self.scatters:
             piece = memory.scatter_piece_bytes(parameters, SMALL_PIECE_VALUES)
