@@ -1,6 +1,7 @@
 """Each private name of PyTorch in _base/torch_private.py has a test here, and no other module uses
 such a name."""
 
+import importlib
 import ast
 import datetime
 import inspect
@@ -124,6 +125,13 @@ def test_every_declared_patch_names_an_attribute():
     optional = ("safetensors", "TorchPatcher", "accelerate") + (
         () if RECENT else ("GradScaler", "async_save", "fsdp")
     )
+    # A framework's methods are checked where it is installed, in a release that has their module.
+    loops = patches.ITERATION_START, patches.ITERATION_END, patches.SAVE_BEFORE_UPDATE
+    for name in *patches.ENGINE_STEPS, *loops:
+        try:
+            importlib.import_module(name.rsplit(".", 2)[0])
+        except ModuleNotFoundError:
+            optional += (name,)
     sharding = [name for name in patches.SHARDING_COLLECTIVES if hasattr(dist.ProcessGroup, name)]
     assert len(sharding) >= 3  # under their old names or their new ones
     optional += tuple(set(patches.SHARDING_COLLECTIVES) - set(sharding))
