@@ -21,7 +21,7 @@ lockstep_library(
           compress/registry.cpp
           compress/rules.cpp
           compress/trial.cpp
-          compress/auto_choice.cpp compress/level_comparison.cpp
+          compress/auto/auto_choice.cpp compress/auto/level_comparison.cpp
           failure/lifeline.cpp
           failure/mpi_alarm.cpp
           failure/mpi_heartbeat.cpp

@@ -6,7 +6,7 @@
 #include <string>
 
 #include "comm/buckets.h"
-#include "comm/compress/auto_choice.h"
+#include "comm/compress/auto/auto_choice.h"
 #include "core/dtype.h"
 #include "trainer/builtin/training_data.h"
 #include "trainer/recipe/recipe.h"

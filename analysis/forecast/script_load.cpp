@@ -3,7 +3,7 @@
 #include <ranges>
 
 #include "analysis/scaling/script_study.h"
-#include "comm/compress/auto_choice.h"
+#include "comm/compress/auto/auto_choice.h"
 #include "launch/script/loop_settings.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/setup/compression.h"

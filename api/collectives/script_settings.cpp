@@ -8,7 +8,7 @@
 #include "api/call.h"
 #include "api/collectives/communicator.h"
 #include "cli/loop_rule.h"
-#include "comm/compress/auto_choice.h"
+#include "comm/compress/auto/auto_choice.h"
 #include "comm/compress/own.h"
 #include "comm/compress/trial.h"
 #include "comm/traffic_log.h"

@@ -4,7 +4,7 @@
 #include <functional>
 #include <string>
 
-#include "comm/compress/auto_choice.h"
+#include "comm/compress/auto/auto_choice.h"
 #include "comm/exchange.h"
 
 namespace lockstep::comm {

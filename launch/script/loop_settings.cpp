@@ -5,7 +5,7 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "comm/compress/auto_choice.h"
+#include "comm/compress/auto/auto_choice.h"
 #include "comm/compress/compressor.h"
 #include "comm/compress/own.h"
 #include "comm/compress/patterns/normalised.h"

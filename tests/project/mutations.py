@@ -19,7 +19,8 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-CONTROLLER = Path("comm/compress/auto_choice.cpp")
+CONTROLLER = Path("comm/compress/auto/auto_choice.cpp")
+COMPARISON = CONTROLLER.with_name("level_comparison.cpp")
 COMPILE = ["g++", "-std=c++23", "-I.", "-O1", "-D_GLIBCXX_ASSERTIONS", "-DSPDLOG_FMT_EXTERNAL"]
 COMPILE += ["-DFMT_SHARED"]
 AUDIT = "audit", "limits", "levels"  # each imports the earlier ones
@@ -57,7 +58,7 @@ def controller() -> Iterator[tuple[str, bool]]:
     with tempfile.TemporaryDirectory() as directory:
         tests, mutant, program = (f"{directory}/{each}" for each in ("t.o", "mutant.cpp", "test"))
         files = Path("tests/comm/compress").glob("auto_choice*_test.cpp")
-        subprocess.run([*COMPILE, "-r", *files, "-o", tests], check=True)
+        subprocess.run([*COMPILE, "-r", *files, COMPARISON, "-o", tests], check=True)
         source = CONTROLLER.read_text()
         for text, code in [("", source), *cpp_mutants(source)]:
             Path(mutant).write_text(code)

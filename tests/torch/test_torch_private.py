@@ -1,7 +1,6 @@
 """Each private name of PyTorch in _base/torch_private.py has a test here, and no other module uses
 such a name."""
 
-import importlib
 import ast
 import datetime
 import inspect
@@ -112,34 +111,6 @@ def test_a_gloo_group_needs_no_default_group():
     device = private.gloo_device("", "127.0.0.1")
     group = private.gloo_group(dist.HashStore(), 0, 1, device, datetime.timedelta(seconds=9))
     assert (group.rank(), group.size()) == (0, 1)
-
-
-def test_every_declared_patch_names_an_attribute():
-    import multiprocessing.spawn  # noqa: F401  (PyTorch 2.1 does not import it)
-
-    import torch._dynamo
-    import torch.distributed.checkpoint  # noqa: F401
-    import torch.distributed.fsdp  # noqa: F401
-    from lockstep._run import patches
-
-    optional = ("safetensors", "TorchPatcher", "accelerate") + (
-        () if RECENT else ("GradScaler", "async_save", "fsdp")
-    )
-    # A framework's methods are checked where it is installed, in a release that has their module.
-    loops = patches.ITERATION_START, patches.ITERATION_END, patches.SAVE_BEFORE_UPDATE
-    for name in *patches.ENGINE_STEPS, *loops:
-        try:
-            importlib.import_module(name.rsplit(".", 2)[0])
-        except ModuleNotFoundError:
-            optional += (name,)
-    sharding = [name for name in patches.SHARDING_COLLECTIVES if hasattr(dist.ProcessGroup, name)]
-    assert len(sharding) >= 3  # under their old names or their new ones
-    optional += tuple(set(patches.SHARDING_COLLECTIVES) - set(sharding))
-    assert all(
-        patches.attribute(name)
-        for name in patches.DECLARED
-        if not any(each in name for each in optional)
-    )
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@
 #include <string>
 #include <vector>
 
-#include "comm/compress/auto_choice.h"
+#include "comm/compress/auto/auto_choice.h"
 #include "trainer/metric/criterion.h"
 #include "trainer/optim/rate_schedule.h"
 #include "trainer/run/resume.h"

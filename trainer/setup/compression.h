@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "comm/compress/auto_choice.h"
+#include "comm/compress/auto/auto_choice.h"
 #include "comm/compress/compression.h"
 #include "comm/compress/options.h"
 #include "core/config/options.h"

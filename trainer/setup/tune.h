@@ -8,7 +8,7 @@
 
 #include "comm/autotune/autotune.h"
 #include "comm/collectives.h"
-#include "comm/compress/auto_choice.h"
+#include "comm/compress/auto/auto_choice.h"
 #include "comm/transport.h"
 #include "core/config/options.h"
 #include "data/source.h"

@@ -1,5 +1,5 @@
 """compress.name=auto for scripts and own loops. All ranks of a model time their steps, and the
-first one decides for them with comm/compress/auto_choice.h."""
+first one decides for them with comm/compress/auto/auto_choice.h."""
 
 from __future__ import annotations
 

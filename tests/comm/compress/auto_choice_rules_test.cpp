@@ -1,7 +1,7 @@
 // Single rules of AutoChoice, on given steps and probes.
 #include <gtest/gtest.h>
 
-#include "comm/compress/auto_choice.h"
+#include "comm/compress/auto/auto_choice.h"
 
 namespace lockstep::comm::auto_choice_rules_test {
 namespace {

@@ -1,4 +1,4 @@
-#include "comm/compress/auto_choice.h"
+#include "comm/compress/auto/auto_choice.h"
 
 #include <spdlog/fmt/fmt.h>
 

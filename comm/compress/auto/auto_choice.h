@@ -12,7 +12,7 @@
 #include <string>
 #include <vector>
 
-#include "comm/compress/level_comparison.h"
+#include "comm/compress/auto/level_comparison.h"
 
 namespace lockstep::comm {
 

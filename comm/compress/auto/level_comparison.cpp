@@ -1,4 +1,4 @@
-#include "comm/compress/level_comparison.h"
+#include "comm/compress/auto/level_comparison.h"
 
 #include <algorithm>
 #include <cassert>
