@@ -2,11 +2,13 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
+#include <cerrno>
 #include <cstdio>
 #include <filesystem>
 #include <fstream>
 #include <nlohmann/json.hpp>
 #include <optional>
+#include <system_error>
 
 #include "analysis/bench/bench_averaging.h"
 #include "analysis/bench/bench_step.h"
@@ -86,7 +88,8 @@ cxxopts::Options allreduce_usage() {
 }
 
 Error no_json(const std::string& file) {
-  return {Fault::config, "cannot write '" + file + "'", "choose another path for --json"};
+  return {Fault::config, "cannot write '" + file + "': " + std::generic_category().message(errno),
+          "choose another path for --json"};
 }
 
 /// On GPUs the library's call on ordinary memory is measured beside the one on memory that it lends.

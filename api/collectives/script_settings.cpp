@@ -92,7 +92,8 @@ extern "C" int lockstep_private_choose_compressor(comm::AutoChoice** choice, con
         std::ranges::find(comm::kAutoLevels, asked["level"].get<std::string>()) - comm::kAutoLevels.begin());
     if (own == nullptr || own->level() != level) own = std::make_unique<comm::AutoChoice>(level);
     for (const auto& each : asked["steps"])
-      own->add(comm::StepTime{each["step_s"], each["wait_s"], each["hidden_s"], each["last_share"]});
+      own->add(comm::StepTime{each["step_s"], each["wait_s"], each["hidden_s"], each["last_share"],
+                              each["is_whole"]});
     for (const auto& each : asked["probes"])
       own->add(comm::LinkProbe{each["latency_s"], each["bulk_s"], each["half_s"], each["share"],
                                each["is_largest"], each["ranks"]});

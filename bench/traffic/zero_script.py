@@ -11,6 +11,7 @@ import argparse
 import json
 import os
 import statistics
+import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -67,7 +68,8 @@ def main() -> None:
     parser.add_argument("--steps", type=int, default=40)
     parser.add_argument("--lora", action="store_true")
     args = parser.parse_args()
-    deepspeed.comm.torch.build_shm_op = lambda: None  # emulated hosts share no memory
+    # Emulated hosts share no memory. The attribute deepspeed.comm.torch is PyTorch itself.
+    vars(sys.modules["deepspeed.comm.torch"])["build_shm_op"] = lambda: None
     deepspeed.init_distributed("gloo")
     config = {
         "train_micro_batch_size_per_gpu": "auto",

@@ -195,6 +195,7 @@ def test_hosts_with_different_options_are_rejected(on_two_hosts):
         ("-n many", "'many' is not a number of ranks"),
         ("--nnodes 2", "--nnodes needs the address of the first host"),
         ("--node-rank 1", "--node-rank must be less than --nnodes"),
+        ("--rows fsdp:lossless", "did you mean fsdp2:lossless?"),
         ("--json missing/out.json", "cannot write 'missing/out.json'"),
     ],
 )

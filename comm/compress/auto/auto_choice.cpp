@@ -62,7 +62,7 @@ void AutoChoice::add(const StepTime& step) {
   steps_.push_back(step);
   ++count_, ++at_level_;
   wait_s_ = median_of(steps_, std::min(at_level_, kWindow), [](const StepTime& each) { return each.wait_s; });
-  compute_s_ = median_of(steps_, 2 * kWindow,
+  compute_s_ = median_of(steps_, whole_steps(2 * kWindow),
                          [](const StepTime& each) { return std::max(each.step_s - each.wait_s, kEpsilon); });
   debt_s_ = std::max(debt_s_ - kProbeShare * step_s(), 0.0);
 }
@@ -137,9 +137,16 @@ bool AutoChoice::confirms(std::size_t best, double gain_s) {
   return earlier != level_ && at_level_ >= kFewestSteps;
 }
 
+/// Returns how many of the latest steps, up to `most`, show the computation. If none does, one has to serve.
+std::int64_t AutoChoice::whole_steps(std::int64_t most) const {
+  const auto partial =
+      std::find_if(steps_.rbegin(), steps_.rend(), [](const StepTime& each) { return !each.is_whole; });
+  return std::clamp<std::int64_t>(partial - steps_.rbegin(), 1, most);
+}
+
 /// Returns the times of the latest steps at the current level.
 std::vector<double> AutoChoice::latest_block() const {
-  std::vector<double> steps_s(static_cast<std::size_t>(std::min(at_level_, kWindow)));
+  std::vector<double> steps_s(static_cast<std::size_t>(whole_steps(std::min(at_level_, kWindow))));
   std::transform(steps_.end() - std::ssize(steps_s), steps_.end(), steps_s.begin(),
                  [](const StepTime& each) { return each.step_s; });
   return steps_s;
@@ -147,7 +154,7 @@ std::vector<double> AutoChoice::latest_block() const {
 
 /// Returns how long those steps take apart from their waits.
 double AutoChoice::latest_work_s() const {
-  return median_of(steps_, std::min(at_level_, kWindow),
+  return median_of(steps_, whole_steps(std::min(at_level_, kWindow)),
                    [](const StepTime& each) { return each.step_s - each.wait_s; });
 }
 

@@ -26,6 +26,7 @@ struct StepTime {
   double wait_s = 0;      ///< of the compute stream, for the exchange
   double hidden_s = 0;    ///< the computation after the first bucket is ready
   double last_share = 1;  ///< of the bytes; the last bucket overlaps nothing
+  bool is_whole = true;   ///< the first step is timed only from its exchange on
 };
 
 struct LevelCost {
@@ -91,6 +92,7 @@ class AutoChoice {
   [[nodiscard]] std::vector<double> predicted_waits(const std::vector<LevelCost>& levels) const;
   [[nodiscard]] std::size_t best_level(const std::vector<double>& waits) const;
   [[nodiscard]] bool confirms(std::size_t best, double gain_s);
+  [[nodiscard]] std::int64_t whole_steps(std::int64_t most) const;
   [[nodiscard]] std::vector<double> latest_block() const;
   [[nodiscard]] double latest_work_s() const;
   [[nodiscard]] AutoDecision begin_trial(std::size_t level, const std::vector<LevelCost>& levels,

@@ -119,7 +119,8 @@ class Choice:
         for step, times in rows:
             waits_least = times[times[:, 0].argmin()]  # column 0 is wait_s
             if step.level == self.name and waits_least[0].isfinite():
-                steps.append(dict(zip(STEP_TIMES, waits_least.tolist())))
+                measured = dict(zip(STEP_TIMES, waits_least.tolist()))
+                steps.append({**measured, "is_whole": step.is_whole})
             if step.probe:
                 least = zip(PROBE_TIMES, times[:, len(STEP_TIMES) :].amin(0).tolist())
                 probes.append({**dict(least), **step.probe, "ranks": len(times)})

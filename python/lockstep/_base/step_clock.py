@@ -36,6 +36,7 @@ class Step:
     ended: Any = None
     waits: list[tuple[Any, Any]] = field(default_factory=list)
     sizes: list[int] = field(default_factory=list)  # the bytes of the buckets, as all-reduces
+    is_whole: bool = True  # a first step lacks the computation before its exchange
     level: str = ""  # empty if the step is not typical of any
     probe: dict[str, Any] = field(default_factory=dict)  # the size of that which precedes it
     probe_marks: list[Any] = field(default_factory=list)
@@ -86,7 +87,7 @@ class StepClock:
             return False
         if self.step.began is None or device != self.device:
             self.device, self.ended = device, [Step() for _ in self.ended]
-            self.step = Step(began=self._mark(), sizes=self.step.sizes)
+            self.step = Step(began=self._mark(), sizes=self.step.sizes, is_whole=False)
         return True
 
     def overlap(self, device: torch.device) -> None:

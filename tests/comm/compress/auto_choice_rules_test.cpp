@@ -54,6 +54,16 @@ TEST(AutoChoiceRules, one_slow_step_does_not_undo_a_move) {
   EXPECT_EQ(run.steps(4, 0.125).note, note + ", and is 125.0 ms, in addition to 1000.0 ms of other work");
 }
 
+TEST(AutoChoiceRules, a_first_step_without_its_computation_does_not_flatter_the_exact_level) {
+  for (const bool is_whole : {false, true}) {
+    Scripted run;
+    run.choice.add(StepTime{.step_s = 0.5, .wait_s = 0.5, .is_whole = is_whole});
+    run.steps(1, 0.5);
+    ASSERT_EQ(run.probe(0.5).steps(1, 0.5).level, 2U);
+    EXPECT_EQ(run.steps(5, 0.0625).level, is_whole ? 0U : 2U);
+  }
+}
+
 TEST(AutoChoiceRules, reports_only_what_it_has_measured) {
   Scripted run;
   EXPECT_EQ(run.steps(0, 0).note, "");

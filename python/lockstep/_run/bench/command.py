@@ -163,7 +163,7 @@ class Bench:
 
     def _keep_or_remove(self, directory: Path) -> None:
         if self.request.logs or self.failed:
-            print(f"lockstep: the logs of {platform.node()} are in {directory}", file=sys.stderr)
+            print(f"lockstep: the logs are in {platform.node()}:{directory}", file=sys.stderr)
         else:
             shutil.rmtree(directory, ignore_errors=True)
 

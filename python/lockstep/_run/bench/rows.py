@@ -6,6 +6,7 @@ A *style* is a way to distribute the training, and a *variant* is a launcher wit
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Sequence
 from importlib.util import find_spec
 from typing import NamedTuple
@@ -70,10 +71,12 @@ def select(selectors: Sequence[str]) -> list[Row]:
         matching = [row for row in ROWS if row.matches(selector)]
         if not matching:
             variants = ", ".join(each.name for each in VARIANTS)
+            nearest = difflib.get_close_matches(selector, [*STYLES, *(row.name for row in ROWS)], 1)
+            guess = "".join(f"did you mean {each}? Otherwise, " for each in nearest)
             raise LockstepError(
                 f"--rows: '{selector}' selects no row",
-                f"pass a style ({', '.join(STYLES)}), a variant ({variants}), or STYLE:VARIANT; "
-                "only ddp has bf16-hook",
+                f"{guess}pass a style ({', '.join(STYLES)}), a variant ({variants}), or "
+                "STYLE:VARIANT; only ddp has bf16-hook",
             )
         selected.update(matching)
         selected.update(row.baseline for row in matching)
