@@ -1,7 +1,7 @@
 """A DDP script that times the levels of `auto` in turns, so that a drifting machine slows all
 alike. It prints each level's mean step, and its ratio to the fastest with the standard error.
 
-    lockstep run --set 'compress.rules=[int8.*=int8,int4.*=int4,int2.*=int2]' level_steps.py LEVEL...
+    lockstep run --set 'compress.rules=[int8.*=int8,int4.*=int4,int2.*=int2]' SCRIPT LEVEL...
 
 Each level trains its own GPT of 11 million parameters on random bytes. `none` sends DDP's exact
 all-reduces, in the buckets that it has under `auto`.

@@ -41,6 +41,22 @@ def require_step_within(run, limit_ms):
     require_on_time(mean_ms < limit_ms, f"a step took {mean_ms:.0f} ms, over {limit_ms:.0f} ms")
 
 
+def compare_handles(scripts, device, order):
+    """Asserts that Lockstep's handles give what PyTorch's give. Returns the uses that it tried."""
+    script = SCRIPTS / "handles.py", device, order
+    scripts.torchrun(*script, "plain", ranks=2)
+    settings = "debug.link=100Gbit,1us", "compress.name=int8", "collectives.lossless=true"
+    scripts.run(*(f"--set={each}" for each in settings), *script, "own", ranks=2)
+    for plain, own in zip(scripts.saved("plain", 2), scripts.saved("own", 2)):
+        for use, (total, gathered, modules) in own[0].items():
+            assert all(each.startswith("lockstep") for each in modules), use
+            torch.testing.assert_close(total, plain[0][use][0], rtol=0.02, atol=0, msg=use)
+            assert torch.equal(gathered, plain[0][use][1]), use
+        for expected, answers in zip(plain[1:], own[1:]):
+            assert "boxed" in expected and expected.items() <= answers.items()
+    return own[0]
+
+
 class Scripts:
     def __init__(self, path, python):
         self.path, self.python, self.log = path, python, ""

@@ -6,7 +6,7 @@ import re
 import pytest
 import torch
 from conftest import require_on_time, with_growing_margin
-from scripted import DDP_SCRIPT, SCRIPTS
+from scripted import DDP_SCRIPT, SCRIPTS, compare_handles
 
 DRAWS = int(os.environ.get("LOCKSTEP_DRAWS", 0))
 LINK = "--set=debug.link=100Gbit,1us"  # each rank is a node
@@ -356,3 +356,7 @@ def test_a_later_call_or_a_barrier_completes_a_gather(scripts):
         e for e in scripts.read("summary.json")["bytes_per_step"] if e["kind"] == "weights"
     )
     assert weights["sent"] == 0  # so Lockstep has executed the gathers
+
+
+def test_each_method_of_a_handle_gives_what_gloos_gives(scripts):
+    assert len(compare_handles(scripts, "cpu", "")) == 11

@@ -1,5 +1,6 @@
 """The private names of PyTorch's dispatcher, in _base/torch_private_dispatch.py."""
 
+import datetime
 import sys
 
 import pytest
@@ -60,3 +61,10 @@ def test_a_kernel_precedes_a_functional_collective_until_it_is_removed(world):
     private_dispatch.remove_kernels(library)
     second = operators.wait_tensor(operators.all_reduce(torch.ones(1), "sum", world.group_name))
     assert groups == [world] and first == second == 1
+
+
+def test_timeout_of_a_group(world):
+    timeout, cpu = datetime.timedelta(seconds=123), torch.device("cpu")
+    group = dist.new_group(timeout=timeout)
+    assert private_dispatch.group_timeout(group, cpu) == timeout
+    assert private_dispatch.timeout_of(world._get_backend(cpu)) == dist.default_pg_timeout

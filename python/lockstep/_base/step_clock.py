@@ -1,4 +1,4 @@
-"""Times the steps of an exchange for compress.name=auto, as comm/compress/auto/auto_choice.h defines.
+"""Times the steps of an exchange for `auto`, as comm/compress/auto/auto_choice.h defines.
 
 A *mark* is the host's time, or on a GPU an event of the compute stream, which is read later.
 """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Mapping
+from datetime import timedelta
 from typing import Any
 
 import torch
@@ -44,6 +45,16 @@ def functional_group(name: object) -> Any:
         return dist.ProcessGroup.unbox(name)
     c10d: Any = dist.distributed_c10d
     return c10d._resolve_process_group(name) if isinstance(name, str) else name
+
+
+def timeout_of(backend: Any) -> timedelta:
+    timeout: timedelta = backend.options._timeout
+    return timeout
+
+
+def group_timeout(group: Any, device: torch.device) -> timedelta:
+    """Returns the timeout of a process group's collectives on this device."""
+    return timeout_of(group._get_backend(device))
 
 
 def precede_functional_collectives(kernels: Mapping[str, Callable[..., Any]]) -> Any:

@@ -5,7 +5,7 @@ import re
 import pytest
 import torch
 from harness import overrides
-from scripted import SCRIPTS
+from scripted import SCRIPTS, compare_handles
 
 START = """
 import runpy, sys, simulated_gpu as gpu
@@ -78,16 +78,7 @@ def test_a_wait_for_a_later_call_covers_the_earlier_ones(scripts):
 
 @pytest.mark.parametrize("order", ORDERS)
 def test_each_method_of_a_handle_gives_what_nccls_gives(scripts, order):
-    script = SCRIPTS / "handles.py", "cuda", order
-    scripts.torchrun(*script, "nccl", ranks=2)
-    settings = "debug.link=100Gbit,1us", "compress.name=int8", "collectives.lossless=true"
-    scripts.run(*overrides(settings), *script, "own", ranks=2)
-    for expected, seen in zip(scripts.saved("nccl", 2), scripts.saved("own", 2)):
-        assert len(seen) == 15
-        for use, (total, gathered, modules) in seen.items():
-            assert all(each.startswith("lockstep") for each in modules), use
-            torch.testing.assert_close(total, expected[use][0], rtol=0.02, atol=0, msg=use)
-            assert torch.equal(gathered, expected[use][1]), use
+    assert len(compare_handles(scripts, "cuda", order)) == 15
 
 
 PEAK = """

@@ -1,6 +1,7 @@
 """handles.py DEVICE ORDER NAME: uses every method of Work and of its future on sums and
 gathers, and saves what the script then reads. It runs under torchrun too."""
 
+import contextlib
 import datetime
 import os
 import sys
@@ -17,13 +18,18 @@ if is_gpu:
 
     gpu.configure(order=getattr(gpu, order), link_mb_s=20)
     torch.cuda.set_device(rank)
-dist.init_process_group("nccl" if is_gpu else "gloo")
+dist.init_process_group("nccl" if is_gpu else "gloo", timeout=datetime.timedelta(seconds=1234))
 gather = getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor
 
 
 def poll(is_done):
     while not is_done():
         time.sleep(0.001)
+
+
+def joined(outputs):
+    """Gloo returns a gather in parts, and NCCL and Lockstep return it whole."""
+    return torch.cat(outputs)
 
 
 def on_side_stream(work, output):
@@ -44,14 +50,14 @@ def in_callback(work, _):
     def read(future):
         if is_gpu:
             assert threading.current_thread() is caller and torch.cuda.current_device() == rank
-        return future.value()[0].clone()
+        return joined(future.value())
 
     return work.get_future().then(read).wait()
 
 
 def in_done_callback(work, _):
     seen = []
-    work.get_future().add_done_callback(lambda future: seen.append(future.value()[0].cpu()))
+    work.get_future().add_done_callback(lambda future: seen.append(joined(future.value()).cpu()))
     poll(lambda: seen)
     return seen[0]
 
@@ -75,11 +81,12 @@ USES = {
     "timeout": with_timeout,
     "is_completed": lambda work, output: (poll(work.is_completed), output)[1],
     "is_completed or wait": lambda work, output: (work.is_completed() or work.wait(), output)[1],
-    "result": lambda work, _: (work.wait(), work.result()[0])[1],
-    "future": lambda work, _: work.get_future().wait()[0],
-    "wait_all": lambda work, _: torch.futures.wait_all([work.get_future()])[0][0],
+    "result": lambda work, _: (work.wait(), joined(work.result()))[1],
+    "future": lambda work, _: joined(work.get_future().wait()),
+    "wait_all": lambda work, _: joined(torch.futures.wait_all([work.get_future()])[0]),
     "then": in_callback,
     "add_done_callback": in_done_callback,
+    "get_future_result": after_result_code,
 }
 if is_gpu:
     USES |= {
@@ -87,8 +94,22 @@ if is_gpu:
         "block_current_stream": lambda work, output: (work.block_current_stream(), output)[1],
         "side stream": on_side_stream,
         "done": after_done_future,
-        "get_future_result": after_result_code,
     }
+
+USED = {"wait", "is_completed", "result", "get_future", "get_future_result"}
+USED |= {"synchronize", "block_current_stream"}
+
+
+def answers(work):
+    """Returns what each further public method of a finished Work returns, unless it raises."""
+    found = {}
+    for method in {each for each in dir(dist.Work) if each[0] != "_"} - USED - {"unbox"}:
+        with contextlib.suppress(RuntimeError, TypeError):
+            value = getattr(work, method)
+            value = value() if callable(value) else value
+            found[method] = type(value).__name__ if method == "boxed" else repr(value)
+    return found
+
 
 weight = torch.nn.Parameter(torch.zeros(128, 128, device=device))
 optimizer = torch.optim.SGD([weight], lr=0)
@@ -106,5 +127,5 @@ for step, use in enumerate(["wait"] * 12 + list(USES)):  # Lockstep serves calls
     gathered = USES[use](gathering, whole).cpu().clone()
     gathering.wait()
     seen[use] = total, gathered, [type(each).__module__ for each in (work, gathering)]
-torch.save(seen, f"{name}.{rank}")
+torch.save((seen, answers(work), answers(gathering)), f"{name}.{rank}")
 dist.destroy_process_group()

@@ -129,7 +129,8 @@ class Gathers(Lane):
         assert self.choice is not None
         was_on, copies = self.is_on, self.copies
         with self.waiting(self.device):
-            self._submit(lambda: None, Work(0), [], False).wait()  # for the earlier calls
+            marker = self.new_work(torch.device("cpu"))
+            self._submit(lambda: None, marker, [], False).wait()  # for the earlier calls
         is_filled = self.rounds_on >= FILLING_ROUNDS
         if is_filled:
             sent, exact = self.deciders.sum_floats([self.sent, self.exact], "changes")
@@ -173,11 +174,12 @@ class Gathers(Lane):
         is_first, self.has_begun = call.device.type == "cuda" and not self.has_begun, self.is_on
         if is_first or not (self.is_on and call.is_regular):
             return None
-        task, work = functools.partial(self._gather, call, self.marks.events), Work(0)
         if call.device.type == "cuda":
             self.stream = self.stream or torch.cuda.Stream(call.device)
+        work = self.new_work(call.device, self.stream)
+        task: Task = functools.partial(self._gather, call, self.marks.events)
+        if isinstance(work, GpuWork):
             ready = torch.cuda.current_stream(call.device).record_event()
-            work = GpuWork(self.stream)
             task = functools.partial(_run_on_gpu, task, ready, work)
         with self.waiting(call.device):
             return self._submit(task, work, call.tensors, call.is_async)

@@ -8,6 +8,7 @@ them into *rounds* of as many calls as a step has.
 from __future__ import annotations
 
 import contextlib
+import functools
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,7 +16,9 @@ import torch
 import torch.distributed as dist
 
 from ..._base.auto_compression import Choice
+from ..._base.torch_private_dispatch import group_timeout
 from ..distributed.context import Context
+from ..distributed.work import GpuWork, Work
 from .call import Call
 
 LARGE_BYTES = 8192  # a smaller call costs mostly latency
@@ -93,6 +96,11 @@ class Lane:
     def waiting(self, device: torch.device) -> contextlib.AbstractContextManager[None]:
         """Times a block in which the caller waits for a call of this lane."""
         return self.choice.clock.waiting(device) if self.choice else contextlib.nullcontext()
+
+    def new_work(self, device: torch.device, stream: Any = None) -> Work:
+        """Returns the handle of a call that the lane executes, on a GPU with that stream."""
+        timeout = functools.partial(group_timeout, self.group, device)
+        return GpuWork(stream, timeout) if device.type == "cuda" else Work(0, timeout)
 
     def note_overlap(self, call: Call) -> None:
         """Tells the clock if the computation continues during this call."""

@@ -280,9 +280,8 @@ class Sums(Lane):
         with self._stream_for(call), torch.no_grad(), torch_private.without_autocast():
             with torch.inference_mode(call.parts[0].is_inference()):
                 reduce(call, average, segments, list(_gaps(call, segments)))
-        work = Work(0)
-        if call.device.type == "cuda":
-            work = GpuWork(self.stream)
+        work = self.new_work(call.device, self.stream)
+        if isinstance(work, GpuWork):
             work.record_end()
         work.source.set_result(list(call.parts))
         for each in call.parts if self.provenance else ():  # a sum is no local gradient

@@ -20,7 +20,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from ..._base import torch_private
+from ..._base import torch_private, torch_private_dispatch
 from ..._base.abi import DTYPE_CODES
 from ..._base.group import HOST, U8, Buffer
 from ..._base.settings import for_library, without
@@ -118,7 +118,8 @@ class LockstepBackend(torch_private.Backend):
     ) -> Work:
         """Runs a collective in the order of its group, and returns its handle."""
         self.count_collective()
-        work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s)
+        timeout = torch_private_dispatch.timeout_of(self.gloo)  # a Work must not keep it alive
+        work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s, lambda: timeout)
         is_asynchronous = getattr(options, "asyncOp", True) or work.timeout_s > 0
         self.connection.worker.submit(
             Entry(task, outputs, work.source, False), is_asynchronous, start

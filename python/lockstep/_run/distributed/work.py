@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
@@ -25,10 +26,15 @@ TIMED_OUT = "Operation timed out!"
 class Work(dist.Work):
     """The handle of a collective on CPUs. Its executor completes `source` with the outputs."""
 
-    def __init__(self, timeout_s: float) -> None:
+    def __init__(self, timeout_s: float, group_timeout: Callable[[], timedelta]) -> None:
         super().__init__()
         self.source: Future[Any] = Future()
         self.timeout_s = timeout_s  # 0 means that only the group's timeout applies
+        self.group_timeout = group_timeout
+
+    @property
+    def timeout(self) -> timedelta:
+        return timedelta(seconds=self.timeout_s) or self.group_timeout()
 
     def wait(self, timeout: timedelta | None = None) -> bool:
         """Blocks until the collective ends. As with Gloo, it continues after a timeout; 0 means
@@ -54,14 +60,24 @@ class Work(dist.Work):
     def is_completed(self) -> bool:
         return self.source.done()
 
+    def get_future_result(self) -> Future[Any]:
+        """Returns a future that gets a WorkResult once the collective has ended."""
+        return self.source.then(lambda _: self._work_result())
+
+    def _work_result(self) -> int:
+        return SUCCESS if self.is_success() else COMMUNICATION_ERROR
+
     def is_success(self) -> bool:
-        """Returns False once the collective has failed."""
+        return self.exception() is None
+
+    def exception(self) -> Exception | None:
+        """Returns what the executor has raised, if it has ended."""
         try:
             if self.source.done():
                 self.source.wait()
-        except Exception:  # whatever the executor has raised
-            return False
-        return True
+        except Exception as error:
+            return error
+        return None
 
     def result(self) -> Any:
         return self.source.wait()
@@ -72,8 +88,8 @@ class GpuWork(Work):
     record_end(), and then completes `source`. Unless a thread does that, no method blocks the
     host."""
 
-    def __init__(self, stream: Any) -> None:
-        super().__init__(0)
+    def __init__(self, stream: Any, group_timeout: Callable[[], timedelta]) -> None:
+        super().__init__(0, group_timeout)
         self.stream = stream
         self.end: Any = None  # an event
 
@@ -120,7 +136,7 @@ class GpuWork(Work):
             torch.cuda.set_device(self.stream.device)
             while not self.is_completed():
                 time.sleep(POLL_S)
-            future.set_result(SUCCESS if self.is_success() else COMMUNICATION_ERROR)
+            future.set_result(self._work_result())
 
         threading.Thread(target=watch, name="lockstep result", daemon=True).start()
         return future
