@@ -46,6 +46,7 @@ class Choice:
         self.is_settled = not self.clock.is_on  # the first selection has been measured
         self.is_off = False  # on this rank; the others learn it at the next decision
         self.steps, self.due = 0, 1
+        self.has_moved = False  # from its first level
         self.has_changed = self.has_probed = False
         self.note = ""  # not announced yet
         self.reply: dict[str, Any] = {"parts": 0}  # the latest, on the first rank
@@ -69,11 +70,11 @@ class Choice:
         return self.name != before
 
     def _sum(self, values: Tensor) -> Generator[None, None, Tensor]:
-        """Collective. Returns the sums over the ranks. After the first selection, it lets a step
-        pass meanwhile, so that the link's latency costs nothing."""
+        """Collective. Returns the sums over the ranks. From the first change or steady decision on,
+        it lets a step pass meanwhile, so that the link's latency costs nothing."""
         buffer = Buffer(values.data_ptr(), values.numel(), DTYPE_CODES[values.dtype], HOST)
         self.finish = self.group.start_sum(buffer)
-        if self.is_settled:
+        if self.is_settled or self.has_moved:
             yield
         self._finish_sum()
         return values
@@ -105,6 +106,7 @@ class Choice:
             name, *others = self._decide(list(zip(ended, times[:, 1:].unbind(1))), costs)
             decision = decision.new_tensor([LEVELS.index(name), *others, self.reply["parts"]])
         level, share, steps, is_steady, parts = (yield from self._sum(decision)).tolist()
+        self.has_moved = self.has_moved or LEVELS[int(level)] != self.name
         if LEVELS[int(level)] != self.name or not self.parts:  # each change builds a new exchange
             self.name, self.parts = LEVELS[int(level)], int(parts)
         self.due, self.is_settled = self.steps + int(steps), self.is_settled or bool(is_steady)
