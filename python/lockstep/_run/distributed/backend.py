@@ -8,6 +8,7 @@ the check that all ranks make the same call.
 
 from __future__ import annotations
 
+import functools
 import os
 import sys
 import weakref
@@ -88,6 +89,8 @@ class LockstepBackend(torch_private.Backend):
         self.connection = connection
         self.group = connection.group
         self.timeout_s = 0.0  # from set_timeout()
+        # A Work reads it only on request, and must not keep the backend alive.
+        self.get_timeout = functools.partial(torch_private_dispatch.timeout_of, weakref.proxy(self))
         weakref.finalize(self, connection.release)
 
     def count_collective(self) -> None:
@@ -118,8 +121,7 @@ class LockstepBackend(torch_private.Backend):
     ) -> Work:
         """Runs a collective in the order of its group, and returns its handle."""
         self.count_collective()
-        timeout = torch_private_dispatch.timeout_of(self.gloo)  # a Work must not keep it alive
-        work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s, lambda: timeout)
+        work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s, self.get_timeout)
         is_asynchronous = getattr(options, "asyncOp", True) or work.timeout_s > 0
         self.connection.worker.submit(
             Entry(task, outputs, work.source, False), is_asynchronous, start
