@@ -87,7 +87,9 @@ LinkProbe TrialExchange::probe(double share, Stream& compute) {
   const auto count = static_cast<std::int64_t>(std::ceil(share * static_cast<double>(gradients_.span.count)));
   const std::int64_t half = (count + 1) / 2;
   timed_s(count);  // aligns the ranks, and uses up the burst of a token bucket
-  return {timed_s(1), timed_s(count), std::min(timed_s(half), timed_s(half)), share, share >= 1};
+  // A busy machine delays some all-reduces.
+  const auto faster_s = [&](std::int64_t values) { return std::min(timed_s(values), timed_s(values)); };
+  return {timed_s(1), faster_s(count), faster_s(half), share, share >= 1};
 }
 
 CompressorCost compressor_cost(const std::string& name, int ranks, Device device) {

@@ -1,6 +1,7 @@
 """compress.name=auto on all routes."""
 
 import re
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -267,3 +268,20 @@ def test_exact_steps_count_optimizer_steps_if_there_are_any(scripts, update, pas
     """
     scripts.write(DDP_SCRIPT.replace("lr=0.5", "lr=1e-4"), loop)
     scripts.run(*overrides(["compress.name=int4", "compress.exact_steps=4"]), ranks=2)
+
+
+@pytest.mark.parametrize("delayed", range(9))
+def test_one_delayed_all_reduce_does_not_change_a_probe(monkeypatch, delayed):
+    monkeypatch.syspath_prepend(PROGRAM.parent / "share/lockstep/python")
+    from lockstep._base import step_clock
+
+    seconds = []  # a latency of 1 s, and 1 s per 100 values
+
+    def all_reduce(values):
+        seconds.append(1 + len(values) // 100 + 50 * (len(seconds) == delayed))
+
+    monkeypatch.setattr(step_clock, "time", SimpleNamespace(monotonic=lambda: float(sum(seconds))))
+    clock = step_clock.StepClock(is_on=True)
+    clock.bytes = 4 * 800
+    clock.probe(1, all_reduce)
+    assert len(seconds) == 9 and clock.step.read()[-3:] == [1, 9, 5]

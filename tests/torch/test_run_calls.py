@@ -360,3 +360,12 @@ def test_a_later_call_or_a_barrier_completes_a_gather(scripts):
 
 def test_each_method_of_a_handle_gives_what_gloos_gives(scripts):
     assert len(compare_handles(scripts, "cpu", "")) == 11
+
+
+def test_handles_of_the_cpu_backend_give_what_gloos_give(scripts):
+    script = SCRIPTS / "handles.py", "cpu", ""
+    scripts.torchrun(*script, "plain", ranks=2)
+    assert "Lockstep's backend" in scripts.run(*script, "own", ranks=2)
+    for (plain, *_), (own, *_) in zip(scripts.saved("plain", 2), scripts.saved("own", 2)):
+        results = ({use: each[:2] for use, each in seen.items()} for seen in (own, plain))
+        torch.testing.assert_close(*results, rtol=0, atol=0)

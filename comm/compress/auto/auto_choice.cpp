@@ -20,6 +20,8 @@ constexpr std::int64_t kFewestSteps = 5, kWindow = 8, kHistory = 32;
 constexpr std::int64_t kRestSteps = 400;
 /// A review waits for so many steps, until the start of a run no longer slows them.
 constexpr std::int64_t kReviewSteps = 300;
+/// Steps that were so many times as long as the present ones belong to another phase of the run.
+constexpr double kSlowStartFactor = 4;
 /// The shortest transfer of a probe exceeds a time slice. All probes take this share of the run.
 constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.01;
 /// A part of the exchange takes up to three rounds, so it should last several times as long.
@@ -65,11 +67,13 @@ void AutoChoice::add(const StepTime& step) {
   compute_s_ = median_of(steps_, whole_steps(2 * kWindow),
                          [](const StepTime& each) { return std::max(each.step_s - each.wait_s, kEpsilon); });
   debt_s_ = std::max(debt_s_ - kProbeShare * step_s(), 0.0);
+  // The probes of a slow start are as large as its steps, and short steps would repay them for too long.
+  if (kSlowStartFactor * step_s() < probed_step_s_) debt_s_ = 0;
 }
 
 void AutoChoice::add(LinkProbe probe) {
-  // A probe sends the bulk and the half twice each, and pays about three more latencies.
-  debt_s_ += 2 * probe.bulk_s + 2 * probe.half_s + 3 * probe.latency_s;
+  // A probe sends the bulk three times and the half twice, and pays about four more latencies.
+  debt_s_ += 3 * probe.bulk_s + 2 * probe.half_s + 4 * probe.latency_s;
   // Above a size threshold, a library switches to an algorithm with more rounds, at most those of a ring. The
   // threshold is in one half of the probe's size range, so the other half gives the bandwidth.
   // The rest of a burst can shorten the bulk, but not the halves after it.
@@ -78,6 +82,7 @@ void AutoChoice::add(LinkProbe probe) {
   probe.bulk_s = std::min(probe.bulk_s, 2 * probe.half_s - probe.latency_s);
   probe.latency_s = 2 * probe.half_s - probe.bulk_s;
   probe_ = probe;
+  probed_step_s_ = step_s();
   probing_until_ = 0;
   is_probe_short_ =
       !probe.is_largest && probe.bulk_s - probe.latency_s < kShortProbeShare * probe_s(probe, step_s());

@@ -120,6 +120,7 @@ class AutoChoice {
   bool is_probe_short_ = false;     ///< it has to be repeated with more bytes
   double transfer_s_ = 0;           ///< of all uncompressed gradients; 0 before a probe
   double debt_s_ = 0;               ///< the time of the probes beyond their allowance
+  double probed_step_s_ = 0;        ///< the time of a step at the latest probe
   std::int64_t probing_until_ = 0;  ///< a probe that has not arrived by then is lost
   std::optional<Trial> trial_;
   std::optional<Review> review_;

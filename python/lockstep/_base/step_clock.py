@@ -47,8 +47,8 @@ class Step:
         if self.probe:
             seconds = list(map(_seconds, self.probe_marks, self.probe_marks[1:]))
             # In the order of StepClock.probe(), a single value follows each larger all-reduce.
-            (bulk_s, *halves_s), latencies_s = seconds[::2], seconds[1::2]
-            probe = [statistics.median(latencies_s), bulk_s, min(halves_s)]
+            bulks_s, halves_s, latencies_s = seconds[::4], seconds[2::4], seconds[1::2]
+            probe = [statistics.median(latencies_s), min(bulks_s), min(halves_s)]
         if self.sizes:
             wait_s = sum(_seconds(*each) for each in self.waits)
             arrived = self.waits[-1][1] if self.waits else self.ended
@@ -136,10 +136,10 @@ class StepClock:
     def _probe(self, share: float, all_reduce: AllReduce) -> None:
         size = min(max(int(share * self.bytes) // 4, 1), LARGEST_PROBE_BYTES // 4)  # in fp32
         values, step = torch.zeros(size, dtype=torch.float32, device=self.device), self.step
-        # The first one aligns the ranks, and uses up the burst of a token bucket. One delayed
-        # latency would make the link seem fast.
+        # The first one aligns the ranks, and uses up the burst of a token bucket. Each size
+        # is timed repeatedly, because a busy machine delays some all-reduces.
         one, half = values[:1], values[size // 2 :]
-        for each in values, values, one, half, one, half, one:
+        for each in values, *(values, one, half, one) * 2:
             if (work := all_reduce(each)) is not None:
                 work.wait()
             step.probe_marks.append(self._mark())

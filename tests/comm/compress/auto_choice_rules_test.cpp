@@ -41,7 +41,15 @@ TEST(AutoChoiceRules, a_refuted_gain_causes_no_further_early_probe) {
   EXPECT_GT(run.probe(0.1).steps(1, 0.1).probe_share, 0);
   EXPECT_TRUE(run.probe(0.04).steps(1, 0.1).is_steady);
   EXPECT_EQ(run.steps(16, 0.1, 0.3).probe_share, 0);
-  EXPECT_GT(run.steps(99, 0.1, 0.3).probe_share, 0);
+  EXPECT_GT(run.steps(132, 0.1, 0.3).probe_share, 0);
+}
+
+TEST(AutoChoiceRules, a_gain_that_a_slow_start_has_refuted_is_probed_again) {
+  Scripted run;
+  run.steps(5, 0.1);
+  EXPECT_GT(run.probe(0.1).steps(1, 0.1).probe_share, 0);
+  EXPECT_TRUE(run.probe(0.04).steps(1, 0.1).is_steady);
+  EXPECT_GT(run.steps(16, 0.1, 0.1).probe_share, 0);
 }
 
 TEST(AutoChoiceRules, one_slow_step_does_not_undo_a_move) {

@@ -109,7 +109,7 @@ class Training {
       return seconds + job_.jitter_s * uniform(noise_);
     };
     timed_s(share);
-    const double one_s = noisy(job_.latency_s), bulk_s = timed_s(share);
+    const double one_s = noisy(job_.latency_s), bulk_s = std::min(timed_s(share), timed_s(share));
     return {one_s, bulk_s, std::min(timed_s(share / 2), timed_s(share / 2)), share, share >= 1, kRanks};
   }
 
@@ -157,7 +157,7 @@ inline Outcome train(const Job& job, std::size_t first_level = 0) {
     if (decision.is_steady && !decision.note.empty()) outcome.notes.push_back(decision.note);
     if (decision.probe_share > 0) {
       probes.push_back(training.probe(step, decision.probe_share));
-      outcome.probing_s += 2 * (probes.back().bulk_s + probes.back().half_s) + 3 * probes.back().latency_s;
+      outcome.probing_s += 3 * probes.back().bulk_s + 2 * probes.back().half_s + 4 * probes.back().latency_s;
     }
   }
   outcome.total_s += outcome.probing_s;
