@@ -285,3 +285,9 @@ def test_one_delayed_all_reduce_does_not_change_a_probe(monkeypatch, delayed):
     clock.bytes = 4 * 800
     clock.probe(1, all_reduce)
     assert len(seconds) == 9 and clock.step.read()[-3:] == [1, 9, 5]
+
+
+def test_own_loop_announces_a_change_in_its_last_steps(scripts):
+    scripts.write(OWN_LOOP, TRAIN)
+    scripts.run(*overrides(SLOW), "train.py", 8, ranks=2)  # int4 is still filling its running RMS
+    assert selected(scripts.log) == ["int4"]

@@ -56,7 +56,7 @@ class Choice:
         weakref.finalize(self, ask_private, "choose_compressor", byref(self.handle), None)
         if self.clock.is_on:
             group.prepare_for_thread()
-            group.before_close.append(self._finish_sum)
+            group.before_close += [self._finish_sum, self.flush]
 
     def end_step(self, costs: Costs, is_typical: bool) -> bool:
         """Collective. Returns whether `name` has changed. `costs` returns the allowed levels."""
