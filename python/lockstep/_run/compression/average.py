@@ -375,7 +375,6 @@ class Average:
     def release(self) -> None:
         """Collective. Frees the exchange and its connection."""
         self._free()
-        self.choice.flush()
         for group in dict.fromkeys([self.group, self.deciders]):
             self.context.groups.disconnect(group)
         self.context.averages.remove(self)
