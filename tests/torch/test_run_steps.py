@@ -10,6 +10,7 @@ import re
 import fork_server
 import pytest
 import torch
+from conftest import PROGRAM
 from scripted import DDP_SCRIPT, SCRIPTS, Scripts
 
 DEEPSPEED = os.environ.get("LOCKSTEP_DEEPSPEED")  # see .ci/install-deepspeed
@@ -234,3 +235,33 @@ def test_trainer_stopped_five_times_equals_the_undisturbed_run(
     for result, expected in zip(stopped.saved("result", 2), whole.saved("result", 2)):
         assert (result["steps"], result["updates"]) == (24, {24})
         assert torch.equal(result["weights"], expected["weights"])
+
+
+@pytest.fixture
+def stepping(monkeypatch):
+    monkeypatch.syspath_prepend(PROGRAM.parent / "share/lockstep/python")
+    return importlib.import_module("lockstep._base.stepping")
+
+
+@pytest.mark.parametrize("keeps", [True, False])
+def test_steps_do_not_depend_on_where_a_new_optimizer_is_allocated(stepping, keeps):
+    """Python tends to put a new optimizer at the address of one that it has just freed."""
+    cycle, kept, counted = stepping.Cycle(), [], []
+    for _ in range(20):
+        optimizer = torch.optim.SGD([torch.zeros(1, requires_grad=True)], lr=0.1)
+        counted.append([cycle.begins_with(optimizer) for _ in range(3)])
+        kept += [optimizer] * keeps
+        del optimizer
+    assert counted == [[True] * 3] + [[False, True, True]] * 19
+
+
+def test_an_optimizer_that_is_created_in_each_step_counts_each(stepping):
+    cycle, weight = stepping.Cycle(), torch.zeros(1, requires_grad=True)
+    assert all(cycle.begins_with(torch.optim.SGD([weight], lr=0.1)) for _ in range(20))
+    assert not cycle.has_several
+
+
+def test_two_optimizers_of_one_parameter_make_one_step(stepping):
+    cycle, weight = stepping.Cycle(), torch.zeros(1, requires_grad=True)
+    both = [torch.optim.SGD([weight], lr=0.1) for _ in range(2)]
+    assert [cycle.begins_with(each) for each in both * 3] == [True, False] * 3

@@ -9,9 +9,13 @@ The step is complete once the other optimizers, the engine and a framework's loo
 from __future__ import annotations
 
 import collections
+import itertools
+import weakref
+from typing import Any
 
 import torch
 from torch.optim import Optimizer
+from torch.utils.weak import WeakIdKeyDictionary
 
 RECENT_STEPS = 8  # enough to tell a regular optimizer from one that steps now and then
 
@@ -25,10 +29,43 @@ def is_capturing() -> bool:
     return bool(torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())
 
 
-class Cycle:
-    """Follows the leader. It keeps the id() of optimizers, so that their state can be freed."""
+class Identities:
+    """Numbers optimizers from 1 on, without keeping them alive.
+
+    An id() would not do: whether a new optimizer gets that of a freed one differs between ranks.
+    One that replaces a freed optimizer of the same first parameter continues with its number.
+    """
 
     def __init__(self) -> None:
+        self.numbers: Any = WeakIdKeyDictionary()
+        self.first_parameters: dict[int, weakref.ref[torch.Tensor]] = {}  # by number
+        self.unused = itertools.count(1)
+
+    def of(self, optimizer: Optimizer) -> int:
+        if optimizer not in self.numbers:
+            first = next(iter(parameters_of(optimizer)), None)
+            number = self._number_of_predecessor(first) or next(self.unused)
+            self.numbers[optimizer] = number
+            if first is not None:
+                self.first_parameters[number] = weakref.ref(first)
+        return int(self.numbers[optimizer])
+
+    def _number_of_predecessor(self, first: torch.Tensor | None) -> int:
+        """Returns the number of a freed optimizer with this first parameter, or 0."""
+        taken = set(self.numbers.values())
+        for number, parameter in list(self.first_parameters.items()):
+            if parameter() is None:
+                del self.first_parameters[number]
+            elif parameter() is first and number not in taken:
+                return number
+        return 0
+
+
+class Cycle:
+    """Follows the leader. It keeps the numbers of optimizers, so that their state can be freed."""
+
+    def __init__(self) -> None:
+        self.identities = Identities()
         self.leader = 0
         self.others: list[int] = []  # those that have stepped since the leader's last step
         self.last = 0  # the one that has ended the previous training step
@@ -36,16 +73,17 @@ class Cycle:
 
     def begins_with(self, optimizer: Optimizer) -> bool:
         """Records an optimizer's step, and returns whether it is the leader, or becomes it."""
-        if id(optimizer) in (self.leader, *self.others) or not self.leader:
+        number = self.identities.of(optimizer)
+        if number in (self.leader, *self.others) or not self.leader:
             self.last = self.others[-1] if self.others else self.leader
-            self.leader, self.others = id(optimizer), []
+            self.leader, self.others = number, []
             return True
-        self.others.append(id(optimizer))
+        self.others.append(number)
         self.has_several = True
         return False
 
     def ends_with(self, optimizer: Optimizer) -> bool:
-        return self.last in (0, id(optimizer))
+        return self.last in (0, self.identities.of(optimizer))
 
 
 class Completion:
