@@ -255,6 +255,16 @@ def test_steps_do_not_depend_on_where_a_new_optimizer_is_allocated(stepping, kee
     assert counted == [[True] * 3] + [[False, True, True]] * 19
 
 
+@pytest.mark.parametrize("keeps", [True, False])
+def test_steps_do_not_depend_on_whether_a_replaced_optimizer_is_freed(stepping, keeps):
+    cycle, weight, kept, counted = stepping.Cycle(), torch.zeros(1, requires_grad=True), [], []
+    for _ in range(3):
+        optimizer = torch.optim.SGD([weight], lr=0.1)
+        counted.append([cycle.begins_with(optimizer) for _ in range(3)])
+        kept += [optimizer] * keeps
+    assert counted == [[True] * 3] + [[False, True, True]] * 2
+
+
 def test_an_optimizer_that_is_created_in_each_step_counts_each(stepping):
     cycle, weight = stepping.Cycle(), torch.zeros(1, requires_grad=True)
     assert all(cycle.begins_with(torch.optim.SGD([weight], lr=0.1)) for _ in range(20))

@@ -87,7 +87,7 @@ def test_drift_check_compares_the_same_model_at_the_same_step(scripts):
     scripts.write(DDP_SCRIPT, FOLDS)
     scripts.run("--set=compress.name=int8", ranks=2)
     (warning,) = scripts.warnings()
-    assert "at step 144: 'weight' differ between ranks 0 and 1" in warning
+    assert "at step 142: 'weight' differ between ranks 0 and 1" in warning
 
 
 SAMPLE_DURING_POLL = """

@@ -33,22 +33,27 @@ class Identities:
     """Numbers optimizers from 1 on, without keeping them alive.
 
     An id() would not do: whether a new optimizer gets that of a freed one differs between ranks.
-    One that replaces a freed optimizer of the same first parameter continues with its number.
+    Even whether it is freed may differ, so that counts only for a script that creates one in each
+    step: one that has stepped once and is freed passes its number to the next for its parameters.
     """
 
     def __init__(self) -> None:
         self.numbers: Any = WeakIdKeyDictionary()
-        self.first_parameters: dict[int, weakref.ref[torch.Tensor]] = {}  # by number
+        # By number, for the optimizers that have stepped only once.
+        self.first_parameters: dict[int, weakref.ref[torch.Tensor]] = {}
         self.unused = itertools.count(1)
 
-    def of(self, optimizer: Optimizer) -> int:
-        if optimizer not in self.numbers:
-            first = next(iter(parameters_of(optimizer)), None)
-            number = self._number_of_predecessor(first) or next(self.unused)
-            self.numbers[optimizer] = number
-            if first is not None:
-                self.first_parameters[number] = weakref.ref(first)
-        return int(self.numbers[optimizer])
+    def at_step(self, optimizer: Optimizer) -> int:
+        """Returns the number of an optimizer that steps now."""
+        number: int = self.numbers.get(optimizer, 0)
+        if number:
+            self.first_parameters.pop(number, None)
+            return number
+        first = next(iter(parameters_of(optimizer)), None)
+        number = self.numbers[optimizer] = self._number_of_predecessor(first) or next(self.unused)
+        if first is not None:
+            self.first_parameters[number] = weakref.ref(first)
+        return number
 
     def _number_of_predecessor(self, first: torch.Tensor | None) -> int:
         """Returns the number of a freed optimizer with this first parameter, or 0."""
@@ -73,7 +78,7 @@ class Cycle:
 
     def begins_with(self, optimizer: Optimizer) -> bool:
         """Records an optimizer's step, and returns whether it is the leader, or becomes it."""
-        number = self.identities.of(optimizer)
+        number = self.identities.at_step(optimizer)
         if number in (self.leader, *self.others) or not self.leader:
             self.last = self.others[-1] if self.others else self.leader
             self.leader, self.others = number, []
@@ -83,7 +88,7 @@ class Cycle:
         return False
 
     def ends_with(self, optimizer: Optimizer) -> bool:
-        return self.last in (0, self.identities.of(optimizer))
+        return self.last in (0, self.identities.numbers.get(optimizer))
 
 
 class Completion:
