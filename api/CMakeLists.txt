@@ -8,6 +8,7 @@ lockstep_sources(
           sampler_turn.cpp
           script_monitor.cpp
           script_run.cpp
+          script_saves.cpp
           script_stage.cpp
           script_usage.cpp
           status.cpp

@@ -71,7 +71,7 @@ extern "C" void lockstep_private_remove_copies() { lockstep::api::staged_data().
 /// Collective. Calls copy_files(). `routes` has a line "FROM TO..." for each file of the listing.
 extern "C" int lockstep_private_copy_files(const lockstep_context* context, const char* listing,
                                            std::int64_t size, const char* routes, double deadline_s,
-                                           void (*on_progress)(std::int64_t), const char** failure) {
+                                           const char** failure) {
   using namespace lockstep;
   return api::guarded([&] {
     std::istringstream lines(routes);
@@ -81,7 +81,7 @@ extern "C" int lockstep_private_copy_files(const lockstep_context* context, cons
       for (lines >> copy.from; lines.get() == ' ';) lines >> copy.to.emplace_back();
     }
     comm::Control control(context->world->transport(deadline_s));
-    api::staged_data().failure = trainer::copy_files(copies, control.collectives(), on_progress);
+    api::staged_data().failure = trainer::copy_files(copies, control.collectives());
     *failure = api::staged_data().failure.c_str();
   });
 }

@@ -26,6 +26,18 @@ lockstep_library(
           report/run_files.cpp
           report/run_status.cpp
           report/tensorboard.cpp
+          saves/catalog.cpp
+          saves/catalog_copies.cpp
+          saves/content_hash.cpp
+          saves/deliveries.cpp
+          saves/distribution.cpp
+          saves/holdings.cpp
+          saves/keeper.cpp
+          saves/replicator.cpp
+          saves/save_manifest.cpp
+          saves/saved_file.cpp
+          saves/step_clock.cpp
+          saves/store.cpp
           settings/network.cpp
           usage/memory_growth.cpp
           usage/memory_text.cpp
@@ -35,4 +47,4 @@ lockstep_library(
           usage/usage_record.cpp
           usage/usage_summary.cpp
   LINKS lockstep::comm
-  PRIVATE_LINKS nlohmann_json::nlohmann_json ZLIB::ZLIB)
+  PRIVATE_LINKS nlohmann_json::nlohmann_json LibLZMA::LibLZMA ZLIB::ZLIB)

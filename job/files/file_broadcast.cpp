@@ -44,6 +44,7 @@ struct FilePart {
   std::vector<FilePiece> pieces;
   std::int64_t bytes = 0;
   std::size_t reader = 0;  ///< a position in the ring
+  std::size_t end = 0;     ///< the first position after `reader` that does not get the part
 };
 
 /// Appends a file to `parts`. It shares a part with the previous file if that has room.
@@ -145,18 +146,20 @@ class Relay {
     StorePiece store;  ///< empty: this rank only forwards
     bool stores_own = false;
     std::function<void(const Error&, bool is_read)> on_error;  ///< may throw
-    std::function<void(std::int64_t)> before_round;            ///< gets the bytes that all ranks have read
+    CopyProgress before_round;
   };
   Relay(comm::Collectives& collectives, Job job) : collectives_(collectives), job_(std::move(job)) {}
 
-  /// Collective. Ranks that are not in the ring only synchronise with it.
-  void run(RingParts& ring) {
+  /// Collective. Passes each part to the next `receivers` ranks of the ring. Ranks that are not in the ring
+  /// only synchronise with it. Returns false if `before_round` has cancelled the copy.
+  bool run(RingParts& ring, std::size_t receivers) {
     std::vector<std::deque<const FilePart*>> unread;
     ranks_.clear();
     for (auto& [rank, parts] : ring) {
       unread.emplace_back();
       for (FilePart& part : parts) {
         part.reader = ranks_.size();
+        part.end = (part.reader + receivers + 1) % ring.size();
         unread.back().push_back(&part);
       }
       ranks_.push_back(rank);
@@ -165,11 +168,15 @@ class Relay {
     held_.assign(ranks_.size(), nullptr);
     if (place_ < ranks_.size()) read_ahead(unread[place_]);
     while (take_parts(unread)) {
-      if (job_.before_round) job_.before_round(bytes_read_);
+      if (job_.before_round && !job_.before_round(bytes_read_)) {
+        if (reading_.valid()) reading_.wait();
+        return false;
+      }
       pass();
       if (++rounds_ % kRoundsPerBarrier == 0) collectives_.barrier(*stream_);
       stream_->synchronize();
     }
+    return true;
   }
 
  private:
@@ -201,13 +208,13 @@ class Relay {
     return std::ranges::any_of(held_, [](const FilePart* part) { return part != nullptr; });
   }
 
-  /// Stores this rank's part while all parts move to the next rank, unless that has read them.
+  /// Stores this rank's part while all parts move to the next rank, unless that is their end.
   void pass() {
     const std::size_t size = held_.size();
     const FilePart* const own = place_ < size ? held_[place_] : nullptr;
     std::rotate(held_.rbegin(), held_.rbegin() + 1, held_.rend());
     for (std::size_t place = 0; place < size; ++place)
-      if (held_[place] != nullptr && held_[place]->reader == place) held_[place] = nullptr;
+      if (held_[place] != nullptr && held_[place]->end == place) held_[place] = nullptr;
     std::vector<comm::Send> sends;
     std::vector<comm::Recv> receives;
     if (place_ < size) {
@@ -278,27 +285,32 @@ FileBroadcast broadcast_files(const std::vector<SourceFile>& sources, const Scra
     if (is_read || on_bad_copy == OnBadCopy::fail) throw Error(error);
     if (result.failure.empty()) result.failure = error.what();
   };
-  const auto pause = [&](std::int64_t /*bytes*/) { before_round ? before_round() : void(); };
+  const auto pause = [&](std::int64_t /*bytes*/) {
+    if (before_round) before_round();
+    return true;
+  };
   Relay(control.collectives(), {sources, copies != nullptr ? store : nullptr, true, on_error, pause})
-      .run(ring);
+      .run(ring, ring.size() - 1);
   control.barrier();
   return result;
 }
 
 std::string copy_files(const std::vector<FileCopy>& copies, comm::Collectives& collectives,
-                       const std::function<void(std::int64_t)>& on_progress) {
+                       const CopyProgress& on_progress) {
   std::string failure;
   const auto on_error = [&](const Error& error, bool /*is_read*/) {
     if (failure.empty()) failure = error.what();
   };
   std::vector<SourceFile> files;
   std::map<std::set<int>, RingParts> rings;
+  RingParts neighbours;  // copies to the next rank use different links, so they all run at once
   for (const auto& [from, to, file] : copies) {
     std::set<int> ranks(to.begin(), to.end());
     if (ranks.contains(collectives.rank()) && !std::ofstream(file.path))
       on_error(uncopied(file.path, std::strerror(errno)), false);
     ranks.insert(from);
-    RingParts& ring = rings[ranks];
+    const bool is_for_next = to == std::vector{(from + 1) % collectives.size()};
+    RingParts& ring = is_for_next ? neighbours : rings[ranks];
     for (const int rank : to) ring[rank];
     add_pieces(files.size(), file.bytes, ring[from]);
     files.push_back(file);
@@ -307,8 +319,9 @@ std::string copy_files(const std::vector<FileCopy>& copies, comm::Collectives& c
     store_piece(files[piece.file], piece, bytes, read_back);
   };
   Relay relay(collectives, {files, store, false, on_error, on_progress});
-  for (auto& [ranks, ring] : rings) relay.run(ring);
-  return failure;
+  bool goes_on = relay.run(neighbours, 1);
+  for (auto& [ranks, ring] : rings) goes_on = goes_on && relay.run(ring, ring.size() - 1);
+  return goes_on ? failure : "the copy was cancelled";
 }
 
 std::string stage_in_text(const std::vector<SourceFile>& sources, const std::string& place, int nodes,

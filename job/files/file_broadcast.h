@@ -44,10 +44,14 @@ struct FileCopy {
   SourceFile file;  ///< its path is the source on rank `from`, and the destination on the ranks `to`
 };
 
+/// Gets the bytes that all ranks have read so far, before each round. It cancels the copy by returning false,
+/// which it must do on all ranks in the same round.
+using CopyProgress = std::function<bool(std::int64_t)>;
+
 /// Collective. Makes the copies, and verifies them by hash. Returns what has failed on this rank, or "".
-/// After a failure on any rank, no copy may be used. `on_progress` gets the bytes that have been read so far.
+/// After a failure on any rank, no copy may be used.
 [[nodiscard]] std::string copy_files(const std::vector<FileCopy>& copies, comm::Collectives& collectives,
-                                     const std::function<void(std::int64_t)>& on_progress = {});
+                                     const CopyProgress& on_progress = {});
 
 /// "copied 2 files (1.5 GiB) to /scratch on each of 4 nodes in 3.1 s, reading them once".
 [[nodiscard]] std::string stage_in_text(const std::vector<SourceFile>& sources, const std::string& place,

@@ -47,6 +47,7 @@ void list_fields(JsonFields& field, LiveStatus& self) {
   LOCKSTEP_FIELDS(version, updated_s, step, total_steps, samples_per_s, step_ms, loss, loss_history);
   LOCKSTEP_FIELDS(phases_ms, exposed_comm_ms, wire_bytes_per_step, evaluation_s, checkpoint_s);
   LOCKSTEP_FIELDS(ranks, verdict, checkpoint, deadline_s);
+  field.when(self.replicated.has_value(), "replicated", self.replicated);
   field.when(!self.compression_levels.empty(), "compression_levels", self.compression_levels);
 }
 

@@ -172,7 +172,10 @@ struct LiveStatus {
   std::vector<RankStatus> ranks;
   Verdict verdict;
   std::optional<Checkpoint> checkpoint;  ///< the newest
-  double deadline_s = kNotRecorded;      ///< Unix time at which the time limit ends the job
+  /// On separate disks: the latest save that would survive the loss of any host. Its step is -1 if none
+  /// would.
+  std::optional<Checkpoint> replicated;
+  double deadline_s = kNotRecorded;  ///< Unix time at which the time limit ends the job
 };
 
 void list_fields(JsonFields& field, StepPhases& self);

@@ -76,12 +76,16 @@ add_test(NAME cluster.hosts_faults COMMAND ${CMAKE_COMMAND} -E env LOCKSTEP_DRAW
 set_tests_properties(cluster.hosts cluster.hosts_faults PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 1800 RUN_SERIAL TRUE)
 # Drawn histories of hosts with separate disks. ./test.sh runs the tests whose names do not begin with "cluster".
 set(histories ${slow_link} --hosts 3 --mbit 0 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/histories.py $<TARGET_FILE:lockstep>)
-add_test(NAME hosts.histories COMMAND ${histories} 1-3)
-add_test(NAME cluster.histories COMMAND ${histories} 0-59)
+add_test(NAME hosts.histories COMMAND ${histories} 6-7)
+add_test(NAME cluster.histories COMMAND ${histories} 0-199)
 set(lost_shards ${slow_link} --mbit 0 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/lost_shards.py $<TARGET_FILE:lockstep>)
-add_test(NAME hosts.lost_shards COMMAND ${lost_shards} directory files_search trainer nanochat_kept)
+add_test(NAME hosts.lost_shards COMMAND ${lost_shards} directory_first_host files_search_slow)
 add_test(NAME cluster.lost_shards COMMAND ${lost_shards})
-set_tests_properties(hosts.histories hosts.lost_shards cluster.histories cluster.lost_shards PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 3600 PROCESSORS 2)
+add_test(NAME cluster.replicas COMMAND ${slow_link} --hosts 3 --mbit 40 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/replicas.py
+                                       $<TARGET_FILE:lockstep> 0-1)
+add_test(NAME cluster.histories_by_size COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/histories_by_size.sh ${histories} 6)
+set_tests_properties(hosts.histories hosts.lost_shards cluster.histories cluster.histories_by_size cluster.lost_shards cluster.replicas
+                     PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 7200 PROCESSORS 2)
 # A slow link that `lockstep scale` names as the cause.
 add_test(NAME cluster.scale COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/scale_test.sh ${slow_link} $<TARGET_FILE:lockstep>)
 set_tests_properties(cluster.scale PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 240 PROCESSORS 2)

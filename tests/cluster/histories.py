@@ -1,17 +1,23 @@
 #!/usr/bin/env python3
-"""histories.py LOCKSTEP FIRST-LAST: drawn histories of jobs on hosts with separate disks.
+"""histories.py LOCKSTEP FIRST-LAST...: drawn histories of jobs on hosts with separate disks.
 
-    tests/cluster/slow_link.sh --hosts 3 --mbit 0 -- tests/cluster/histories.py LOCKSTEP 0-59
+    tests/cluster/slow_link.sh --hosts 3 --mbit 0 -- tests/cluster/histories.py LOCKSTEP 0-199
 
-A history must end with the weights of torchrun on a shared disk. Each launch must begin at the
-latest step that the disks of its hosts have in full, and must not change the script's files.
+The checks know only what the script has printed, and the bytes on the disks:
+
+- In each launch, every rank loads its own part of one save.
+- That save is not older than one that the disks certainly have in full.
+- No content that the script has kept vanishes from all disks, and no file of the script changes.
+- The job ends with the weights of torchrun on a shared disk, and its last save on the first host.
 """
 
+import collections
+import functools
 import hashlib
-import os
+import importlib.util
+import json
 import random
 import re
-import shlex
 import shutil
 import subprocess
 import sys
@@ -19,199 +25,254 @@ import tempfile
 import time
 from pathlib import Path
 
-from hosts_lab import HUNG_S, on, ports, wait_until
+from disks_lab import HERE, Host, Launch
+from hosts_lab import ports
 
-try:
-    import torch
-except ImportError:
-    sys.exit(77)
-
-HERE = Path(__file__).resolve().parent
 SCRIPT = HERE / "histories_script.py"
-FORMS = "path", "name", "date", "shards", "last", "dcp"
+FORMS = "path name date shards last dcp same inplace stages link best".split()
+SEARCHES = "name", "date", "link", "stages"
+FAULTS = "SIGKILL", "SIGKILL", "in a save", "in a save", "in a copy", "SIGTERM", "pause"
+CHANGES = "same", "replaced", "replaced", "swapped", "full", "run directories lost"
 STEPS = 60
 PAUSE_S = 2
-SERVER = (
-    "import fork_server, os, sys, torch.distributed.checkpoint\n"
-    "with fork_server.running('fork') as python:\n"
-    "    print(os.getpid(), python, flush=True); os.read(0, 1)"
-)
 
 
-class Host:
-    """A host with a small disk, and with a Python that has already imported PyTorch."""
-
-    def __init__(self, number, work, program):
-        self.name, self.port, self.work = f"n{number}", f"port{number}", work
-        variables = f"LOCKSTEP_PROGRAM={program} OMP_NUM_THREADS=1"
-        serve = (
-            f"cd {HERE.parent}/torch && {variables} exec {sys.executable} -c {shlex.quote(SERVER)}"
-        )
-        command = f"mount -t tmpfs -o size=4m tmpfs {work} && {serve}"
-        pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        self.server = subprocess.Popen(["on", self.name, command], **pipes)
-
-    def connect(self):
-        process, self.python = self.server.stdout.readline().split()
-        self.disk = Path(f"/proc/{process}/root{self.work}")
-
-    def replace(self):
-        self.written = {}  # the hash of each file that the script has written here
-        for each in self.disk.iterdir():
-            shutil.rmtree(each) if each.is_dir() else each.unlink()
-
-    def fill(self):
-        """Leaves room for the records of a launch, but not for a checkpoint."""
-        (self.disk / "ballast").write_bytes(bytes(max(0, shutil.disk_usage(self.disk).free - 8192)))
-
-    def files(self):
-        return [each for each in self.disk.rglob("*") if "ckpt" in each.parts and each.is_file()]
+def events_in(log):
+    return [json.loads(each) for each in re.findall(r"^event (.*})$", log, re.M)]
 
 
-def latest_step(form, hosts):
-    """Returns the latest step whose files are all on these hosts, or 0."""
-    files = [each for host in hosts for each in host.files()]
-    if form not in ("shards", "dcp"):
-        return max((torch.load(each)["step"] for each in files), default=0)
-    names = {(int(each.parent.name.removeprefix("step-")), each.name) for each in files}
-    ranks = range(len(hosts))
-    parts = [f"rank-{rank}.pt" if form == "shards" else f"__{rank}_0.distcp" for rank in ranks]
-    parts += [".metadata"] * (form == "dcp")
-    return max((step for step, _ in names if all((step, e) in names for e in parts)), default=0)
+def digest(path):
+    return hashlib.sha256(path.read_bytes()).hexdigest()
 
 
-def torchrun_weights(host, form, ranks):
+def contents_of(hosts):
+    return {digest(each) for host in hosts for each in host.files()}
+
+
+@functools.cache
+def torchrun_weights(python, form, ranks):
     with tempfile.TemporaryDirectory() as shared:
         words = ["--nproc-per-node", str(ranks), f"--master-port={next(ports)}", "--no-python"]
-        words += [host.python, str(SCRIPT), form, str(STEPS), "none"]
+        words += [python, str(SCRIPT), form, str(STEPS), "none"]
         torchrun = f"import torch.distributed.run as run; run.main({words})"
-        command = [host.python, "-c", torchrun]
+        command = [python, "-c", torchrun]
         output = subprocess.check_output(command, cwd=shared, text=True, stderr=subprocess.STDOUT)
-    return re.search(rf"ends at step {STEPS} with (\w{{64}})", output)[1]
+    return next(each["weights"] for each in events_in(output) if "weights" in each)
 
 
-def launch(program, hosts, options, *script):
-    """Returns the exit codes and the output of the hosts. The script's last argument is a fault."""
-    fault = script[-1]
-    meeting = f"WORLD_SIZE={len(hosts)} MASTER_ADDR={hosts[0].name} MASTER_PORT={next(ports)}"
-    environment = {k: v for k, v in os.environ.items() if not k.startswith("OMPI_")}
-    processes, logs = [], [Path(f"{host.work}-{host.name}.log") for host in hosts]
-    for rank, (host, log) in enumerate(zip(hosts, logs)):
-        words = [program, "run", "--python", host.python, *options, *script]
-        command = f"cd {host.work} && RANK={rank} {meeting} exec {shlex.join(map(str, words))}"
-        with log.open("w") as output:
-            processes.append(on(host.name, command, stdout=output, stderr=output, env=environment))
-    if fault.startswith("pause"):
-        rank = int(fault[-1])
-        wait_until(
-            lambda: "is due" in logs[rank].read_text() or processes[rank].poll() is not None, fault
-        )
-        subprocess.run(["ip", "link", "set", hosts[rank].port, "nomaster"], check=True)
-        time.sleep(PAUSE_S)
-        subprocess.run(["ip", "link", "set", hosts[rank].port, "master", "switch"], check=True)
-    return [each.wait(HUNG_S) for each in processes], [each.read_text() for each in logs]
+class Save:
+    """What all ranks have written after one step of one launch."""
+
+    def __init__(self):
+        self.hashes, self.finished, self.disks = set(), set(), []
+        self.is_agreed = False  # all hosts have learnt of it, at a stop or at a resume
 
 
-def check_files(hosts, logs):
-    for host, log in zip(hosts, logs):
-        for path, digest in host.written.items():
-            # A kill may come between a save and its report, but then the launch has begun.
-            may_be_new = "begins at" in log and path not in re.findall(r"wrote (\S+)", log)
-            found = hashlib.sha256((host.disk / path).read_bytes()).hexdigest()
-            is_reported = f"wrote {path} {found}" in log
-            assert found == digest or is_reported or (may_be_new and is_own(host, path)), path
-        host.written.update(re.findall(r"wrote (\S+) (\w{64})", log))
-        assert not list(host.disk.rglob(".lockstep-copy")), host.name
+class Job:
+    """One job, and the truth about its saves."""
 
+    def __init__(self, form, traits):
+        self.form, self.words = form, "+".join([form, *traits])
+        name = "".join(each.removeprefix("job_") + "-" for each in traits if "job_" in each)
+        place = f"ckpt/{name}*" if name or "pattern" in traits else "ckpt"
+        self.options = [f"--checkpoints={place}", f"--run-dir=run{name}"]
+        self.options += ["--on-restart={checkpoint}"] * (form not in SEARCHES)
+        self.saves = collections.defaultdict(Save)  # by launch and step
+        self.kept = {}  # the hash of what the script has last written, by disk and path
+        self.launches, self.start, self.reached, self.result = 0, 0, 0, None
 
-def is_own(host, path):
-    """Returns whether a file was written in the last launch. A copy has an earlier time."""
-    is_new = (host.disk / path).stat().st_mtime > host.launched_at
-    host.written[path] = hashlib.sha256((host.disk / path).read_bytes()).hexdigest()
-    return is_new
+    def certain_step(self, hosts):
+        """Returns the latest step that these disks have in full, and know to be finished."""
+        present, disks = contents_of(hosts), [host.identity for host in hosts]
+        steps = [0]
+        for (launch, step), save in self.saves.items():
+            is_known = save.is_agreed or (set(save.disks) <= set(disks) and launch == self.launches)
+            is_kept = save.hashes <= present and save.hashes <= set(self.kept.values())
+            if len(save.finished) == len(hosts) and is_kept and is_known and step <= self.reached:
+                steps.append(step)
+        return max(steps)
 
+    def begin(self, program, hosts, fault):
+        self.certain, self.before = self.certain_step(hosts), set(self.kept.values())
+        self.before &= contents_of(Host.everyone)
+        self.launch = Launch(program, hosts, *self.options, SCRIPT, self.words, STEPS, fault)
 
-def change_hosts(draw, hosts, everyone):
-    """Returns the next launch's hosts, and a word for what has happened."""
-    event, index = (
-        draw.choice(["same", "replaced", "replaced", "swapped", "full"]),
-        draw.randrange(len(hosts)),
-    )
-    spare = [each for each in everyone if each not in hosts]
-    if event == "replaced":
-        hosts[index].replace()
-    elif event == "full":
-        hosts[index].fill()
-    elif event == "swapped" and spare:  # the other host may return later, with its old disk
-        hosts = [*hosts[:index], spare[0], *hosts[index + 1 :]]
-    return draw.sample(hosts, len(hosts)), event
+    def note(self, hosts, logs):
+        """Adds the events of a launch. Returns the step at which each rank has begun."""
+        events = [(host, each) for host, log in zip(hosts, logs) for each in events_in(log)]
+        begun = [each["begins"] for _, each in events if "begins" in each]
+        if begun:
+            self.launches, self.start = self.launches + 1, begun[0]
+        for host, event in events:
+            assert event.get("loads", event["rank"]) == event["rank"], "a rank has another's part"
+            if path := event.get("drops"):
+                self.kept.pop((host.identity, path), None)
+            if path := event.get("wrote"):
+                self.kept[host.identity, path] = event["hash"]
+                self.saves[self.launches, event["step"]].hashes.add(event["hash"])
+            if step := event.get("saved"):
+                save = self.saves[self.launches, step]
+                save.finished.add(event["rank"])
+                save.disks = [each.identity for each in hosts]
+        return begun
 
+    def note_agreement(self, begun, codes):
+        own = [step for launch, step in self.saves if launch == self.launches]
+        self.reached = max([self.start, *own])
+        if own and set(codes) == {75}:
+            self.saves[self.launches, max(own)].is_agreed = True
+        earlier = [key for key in self.saves if key[1] == self.start and key[0] < self.launches]
+        if begun and earlier:
+            self.saves[max(earlier)].is_agreed = True
 
-def history(seed, program, everyone):
-    """Returns the events, and the final weights or None if the only copy of a shard was lost."""
-    draw, form = random.Random(seed), FORMS[seed % len(FORMS)]
-    hosts, events = everyone[: draw.choice([2, 3])], []
-    options = ["--checkpoints=ckpt", "--run-dir=run"]
-    options += ["--on-restart={checkpoint}"] * (form not in ("name", "date"))
-    for host in everyone:
-        host.replace()
-    faults, event = draw.randint(3, 5), "new"
-    while True:
-        start = latest_step(form, hosts)
-        kind = (
-            draw.choice(["SIGKILL", "SIGKILL", "SIGTERM", "pause"])
-            if len(events) < faults
-            else "none"
-        )
-        fault = f"{kind}:{start + draw.randint(6, 12)}:{draw.randrange(len(hosts))}"
-        for host in hosts:
-            host.launched_at = time.time()
-        codes, logs = launch(program, hosts, options, SCRIPT, form, STEPS, fault)
-        events.append(
-            f"{event} {'+'.join(each.name for each in hosts)} from {start} {fault} {codes}"
-        )
-        context = "\n".join([f"seed {seed}, {form}", *events, *logs])
-        try:
-            check_files(hosts, logs)
-        except (AssertionError, OSError) as error:
-            raise AssertionError(f"a file is wrong: {error}\n{context}") from None
-        begun = [re.findall(r"begins at step (\d+)\.", each) for each in logs]
-        if form in ("shards", "dcp") and start == 0 and event != "full" and not all(begun):
-            assert set(codes) == {6} and "wrote" not in "".join(logs), context
-            return form, len(hosts), events, None
-        assert all(each in ([], [str(start)]) for each in begun), context
+    def check_files(self, logs):
+        dropped = {each["drops"] for log in logs for each in events_in(log) if "drops" in each}
+        # The script may also remove a file through its copy on another host.
+        kept = {value for (_, path), value in self.kept.items() if path not in dropped}
+        assert self.before & kept <= contents_of(Host.everyone), "a kept file has vanished"
+        for host in Host.everyone:
+            for (disk, path), value in self.kept.items():
+                assert disk != host.identity or digest(host.disk / path) == value, path
+
+    def check(self, hosts, kind, change, codes, logs):
+        begun = self.note(hosts, logs)
+        self.note_agreement(begun, codes)
+        self.check_files(logs)
+        assert len(set(begun)) <= 1, "the ranks have begun at different steps"
+        assert not begun or begun[0] >= self.certain, f"step {self.certain} was whole"
+        assert "Traceback" not in "".join(logs) or kind != "none", "the script has failed"
         if set(codes) == {0}:
-            return form, len(hosts), events, set(re.findall(r"with (\w{64})", "".join(logs)))
-        if event == "full":
-            assert latest_step(form, hosts) >= start, context
+            self.result = {e["weights"] for log in logs for e in events_in(log) if "weights" in e}
+            is_whole = self.saves[self.launches, STEPS].hashes <= contents_of(hosts[:1])
+            assert is_whole or change == "full", "the first host lacks a part of the last save"
+        elif change != "full" and 6 in codes and not begun:
+            # A script that searches must not find a broken save, even if an older one is whole.
+            assert not self.certain or self.form in SEARCHES, f"step {self.certain} was whole"
+            assert "--start-from" in logs[0] or "omit --checkpoints" in logs[0], "no option"
+            self.result = "refused"
+        elif change != "full":
+            assert kind not in ("pause", "none"), "it has failed without a fault"
+            assert set(codes) <= ({75} if kind == "SIGTERM" else {0, 4, 137, -9}), "exit code"
+            assert len(begun) == len(hosts) or kind == "in a copy", "a rank has not begun"
+
+
+def fault_of(draw, kind, start, ranks):
+    step, rank = start + draw.randint(1, 14), draw.randrange(ranks)
+    if kind == "in a save":
+        return f"SIGKILL:{step - step % 5 + 5}:{rank}:{draw.randrange(4)}"
+    return "none" if kind in ("none", "in a copy") else f"{kind}:{step}:{rank}"
+
+
+def disturb(draw, kind, fault, hosts, launch):
+    """Causes the faults that the script cannot cause itself."""
+    if kind == "pause":
+        port = hosts[int(fault[-1])].port
+        launch.await_text("is due")
+        subprocess.run(["ip", "link", "set", port, "nomaster"], check=True)
+        time.sleep(PAUSE_S)
+        subprocess.run(["ip", "link", "set", port, "master", "switch"], check=True)
+    elif kind == "in a copy":
+        # A launch copies for some milliseconds, and replicas follow each save.
+        text, delay_s = draw.choice([("copying the checkpoint", 0.03), ('"saved"', 1.0)])
+        delay_s, rank = draw.uniform(0, delay_s), draw.randrange(len(hosts))
+        launch.await_text(text, '"saved"')
+        time.sleep(delay_s)
+        launch.kill(rank)
+
+
+def replace(host):
+    host.replace()
+    host.identity = object()
+
+
+def change_hosts(draw, hosts):
+    """Returns the next launch's hosts, and a word for what has happened."""
+    change, index = draw.choice(CHANGES), draw.randrange(len(hosts))
+    spare = [each for each in Host.everyone if each not in hosts]
+    if change == "replaced":
+        replace(hosts[index])
+    elif change == "full":
+        hosts[index].fill()
+    elif change == "run directories lost":
+        for each in (run for host in hosts for run in host.disk.glob("run*")):
+            shutil.rmtree(each)
+    elif change == "swapped" and spare:  # the other host may return later, with its old disk
+        hosts = [*hosts[:index], spare[0], *hosts[index + 1 :]]
+    return draw.sample(hosts, len(hosts)), change
+
+
+def drawn_jobs(draw, form):
+    traits = ["dated"] * (form != "date" and draw.random() < 0.3)
+    traits += ["pattern"] * (form != "stages" and draw.random() < 0.3)
+    traits += ["patient"] * (draw.random() < 0.7)
+    is_pair = form in ("path", "shards", "same") and draw.random() < 0.4
+    return [Job(form, traits + each) for each in ([["job_a"], ["job_b"]] if is_pair else [[]])]
+
+
+def verdict(job, hosts, story):
+    if job.result == "refused":
+        return "refused"
+    words = re.sub(r"\+(dated|pattern|patient)", "", job.words)
+    is_right = job.result == {torchrun_weights(hosts[0].python, words, len(hosts))}
+    assert is_right, "\n".join([*story, "the weights are not torchrun's"])
+    return "torchrun's weights"
+
+
+def check_all(jobs, ends, story, *circumstances):
+    for job, (codes, logs) in zip(jobs, ends):
+        try:
+            job.check(*circumstances, codes, logs)
+        except (AssertionError, OSError) as error:
+            raise AssertionError("\n".join([*logs, *story, repr(error)])) from None
+
+
+def history(seed, program):
+    """Runs one history, and returns its description."""
+    draw = random.Random(seed)
+    hosts, change = Host.everyone[: draw.choice([2, 3])], "new"
+    jobs = drawn_jobs(draw, FORMS[seed % len(FORMS)])
+    story = [f"{seed} {'+'.join(job.words for job in jobs)}"]
+    for host in Host.everyone:
+        replace(host)
+    faults = draw.randint(3, 5)
+    while running := [job for job in jobs if job.result is None]:
+        kind = draw.choice(FAULTS) if len(story) <= faults else "none"
+        fault = fault_of(draw, kind, running[0].reached, len(hosts))
+        for job in running:
+            job.begin(program, hosts, fault)
+        disturb(draw, kind, fault, hosts, running[0].launch)
+        ends = [job.launch.finish() for job in running]
+        names = "+".join(each.name for each in hosts)
+        story.append(f"{change} {names} {kind} {fault} {ends[0][0]}")
+        check_all(running, ends, story, hosts, kind, change)
+        if change == "full":
             for host in hosts:
                 (host.disk / "ballast").unlink(missing_ok=True)
-            event = "freed"
-            continue
-        assert all(begun), context
-        assert kind != "pause" and set(codes) <= ({75} if kind == "SIGTERM" else {4, 137}), context
-        assert kind != "none", context
-        hosts, event = change_hosts(draw, hosts, everyone)
+            change = "freed"
+        elif any(job.result is None for job in jobs):
+            hosts, change = change_hosts(draw, hosts)
+    return f"{'; '.join(story)}: {', '.join(verdict(job, hosts, story) for job in jobs)}"
 
 
 def main():
-    program, (first, last) = Path(sys.argv[1]).absolute(), map(int, sys.argv[2].split("-"))
+    if importlib.util.find_spec("torch") is None:
+        sys.exit(77)
+    program, failures = Path(sys.argv[1]).absolute(), 0
+    ranges = [[int(each) for each in text.split("-")] for text in sys.argv[2:]]
     with tempfile.TemporaryDirectory() as root:
         (work := Path(root, "work")).mkdir()
-        everyone, expected = [Host(number, work, program) for number in (1, 2, 3)], {}
-        for host in everyone:
+        Host.everyone = [Host(number, work, program) for number in (1, 2, 3)]
+        for host in Host.everyone:
             host.connect()
-        for seed in range(first, last + 1):
-            form, ranks, events, weights = history(seed, program, everyone)
-            # The other forms differ only in their files.
-            key = form if form in ("shards", "dcp") else "path", ranks
-            if weights is not None and key not in expected:
-                expected[key] = torchrun_weights(everyone[0], *key)
-            assert weights is None or weights == {expected[key]}, (seed, events)
-            result = "a shard was lost" if weights is None else "torchrun's weights"
-            print(f"{seed} {form}: {result} after {'; '.join(events)}", flush=True)
-        for host in everyone:
+        for seed in (seed for each in ranges for seed in range(each[0], each[-1] + 1)):
+            try:
+                print(history(seed, program), flush=True)
+            except AssertionError as error:
+                failures += 1
+                print(f"{error}\nFAILED: seed {seed}", flush=True)
+        for host in Host.everyone:
             host.server.communicate("\n")
+    sys.exit(min(failures, 1))
 
 
 if __name__ == "__main__":

@@ -1,10 +1,12 @@
-"""lost_shards_script.py FILES END FAULT [CHECKPOINT]: a DDP script that makes five steps and saves.
+"""lost_shards_script.py FILES END [CHECKPOINT]: a DDP script that makes five steps and saves.
 
 FILES are the paths that rank 0 and rank 1 write, with commas between paths and a colon between the
 ranks. Like many scripts, it starts afresh on a rank that finds none of the files that it wants.
-END is `exit`, or `kill` for a kill once the first disk has a census of the save.
+END is `exit`, `no save`, `at once` for a kill right after the save, or else a kill once the save
+has been replicated.
 """
 
+import contextlib
 import json
 import os
 import re
@@ -37,7 +39,7 @@ def train():
 
 for _ in range(5):
     train()
-for path in paths[rank]:
+for path in paths[rank] if end != "no save" else []:
     state = dict(model=net.state_dict(), optimizer=optimizer.state_dict(), step=step + 5)
     parts = {"rng|random": dict(cpu=torch.get_rng_state()), "optim_": optimizer.state_dict()}
     parts["model_"] = dict(model=net.state_dict(), step=step + 5)
@@ -46,9 +48,15 @@ for path in paths[rank]:
     if path.suffix == ".json" or path.name == "rng_state_0.pth":  # the latter as Trainer does
         text = path if path.suffix == ".json" else path.with_name("trainer_state.json")
         text.write_text(json.dumps(dict(global_step=step + 5)))
-while end == "kill":
+if end == "at once":
+    dist.barrier()
+    if rank == 1:
+        os.kill(os.getpid(), signal.SIGKILL)
+    dist.barrier()
+while end in ("kill", "slow"):
     train()
     time.sleep(0.02)
-    if rank == 0 and json.loads(Path("run/.copies.json").read_text())["writers"]:
-        os.kill(os.getpid(), signal.SIGKILL)
+    with contextlib.suppress(FileNotFoundError):
+        if rank == 0 and json.loads(Path("run/status.json").read_text())["replicated"]["step"] == 5:
+            os.kill(os.getpid(), signal.SIGKILL)
 dist.destroy_process_group()

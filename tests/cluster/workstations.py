@@ -183,7 +183,7 @@ def scripts_that_find_their_checkpoint_get_it_too():
 def scripts_get_the_shards_of_all_hosts():
     project = script_project()
     output = continues(project, "n1,n2", "shards", "")
-    assert not (project.path / "ckpt/last/__1_0.distcp").exists()
+    assert (project.path / "ckpt/last/__1_0.distcp").exists()
     output = continues(project, "n1,n2", "shards", output)
     continues(project, "n1,n2,n3", "shards", output)  # n1 and n2 have outdated copies
 

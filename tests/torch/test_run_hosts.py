@@ -264,8 +264,8 @@ def test_overwritten_shards_are_never_mixed_with_outdated_copies(scripts):
     command = "--run-dir=run", "--checkpoints=ckpt/la[s]t", RESUMING[1], "../train.py"
     for done, disks in enumerate(["ab", "ab", "ba", "ab"]):
         assert on_disks(scripts, disks, *command).count(f"begins at step {done}.") == 2
-    # The first disk has its shard of step 4, and both of step 3 in its run directory.
-    assert on_disks(scripts, "ac", *command).count("begins at step 3.") == 2
+    # The normal end has put both shards of step 4 into the first run directory.
+    assert on_disks(scripts, "ac", *command).count("begins at step 4.") == 2
 
 
 @pytest.mark.parametrize("disks", ["aaab", "abb", "abc"])

@@ -93,7 +93,7 @@ def test_a_damaged_only_checkpoint_ends_the_job_until_the_user_decides(scripts):
     assert scripts.read("outcome.json")["exit_code"] == 6
     assert resume(scripts, 2, "--start-from", "scratch") == ""
     assert resume(scripts, 2, "--start-from", "scratch") == "out/last.pt"  # as after a requeue
-    assert "Lockstep saw it saved after step 2 of launch 2" in scripts.log
+    assert "Lockstep saw it saved after step 2, in launch 2" in scripts.log
 
 
 def test_start_from_a_path_holds_until_the_run_has_saved(scripts):

@@ -67,6 +67,7 @@ class Overview {
     if (view.usage) add_memory(*view.usage);
     add("GPUs", words_of(gpu_text(status_.ranks)), " ");
     if (!view.directory.empty()) add_checkpoint();
+    if (status_.replicated) add_replicated(*status_.replicated);
     add_job();
   }
   std::vector<ScreenLine> lines;
@@ -205,6 +206,11 @@ class Overview {
     add("Checkpoint", {{fmt::format("step {}", step)},
                        {time_s > 0 ? time_text(view_.now_s - time_s) + " ago" : ""},
                        {path}});
+  }
+
+  void add_replicated(const trainer::LiveStatus::Checkpoint& save) {
+    if (save.step < 0) return add("Replicated", {{"nothing yet, so a lost host may lose all saves"}});
+    add("Replicated", {{fmt::format("a lost host would return the job to step {}", save.step)}, {save.path}});
   }
 
   void add_job() {

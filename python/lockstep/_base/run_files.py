@@ -16,6 +16,7 @@ FLIGHT_RECORDS_DIRECTORY = "flight-records"
 SAVES_FILE = ".saves.json"
 LEDGER_FILE = ".copies.json"
 COPIES_DIRECTORY = ".copies"  # for files from other hosts that cannot have their own path
+STORES_DIRECTORY = ".lockstep-saves"  # beside the checkpoints, with the user's ID after it
 START_FILE = ".start.json"
 OUTER_STATE_FILE = ".outer-state"  # that of a synchronisation rule at the last stop
 COMPRESSORS_FILE = ".compressors.json"  # those that compress.name=auto has selected

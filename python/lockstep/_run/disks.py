@@ -9,8 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import secrets
-from collections.abc import Callable
-from ctypes import CFUNCTYPE, byref, c_char_p, c_double, c_int64
+from ctypes import byref, c_char_p, c_double, c_int64
 from pathlib import Path
 from typing import NamedTuple
 
@@ -62,17 +61,14 @@ class Disks:
         self.are_separate = len(self.keepers) > 1
         self.is_keeper = self.keeper == self.rank
 
-    def copy(
-        self, transfers: list[Transfer], on_progress: Callable[[int], None] = lambda size: None
-    ) -> str:
+    def copy(self, transfers: list[Transfer]) -> str:
         """Collective. Calls copy_files() of job/files/file_broadcast.h, and returns the first
         failure of any rank, or ""."""
         listing = b"".join(b"%d %b\0" % (each.size, bytes(each.path)) for each in transfers)
         routes = "\n".join(" ".join(map(str, [e.sender, *e.receivers])) for e in transfers)
         files = listing, c_int64(len(listing)), routes.encode()
         deadline, failure = c_double(NO_DEADLINE["run.deadline_s"]), c_char_p()
-        callback = CFUNCTYPE(None, c_int64)(on_progress)
-        call_private("copy_files", self.world.context, *files, deadline, callback, byref(failure))
+        call_private("copy_files", self.world.context, *files, deadline, byref(failure))
         return self.first_failure(os.fsdecode(failure.value or b""))
 
     def first_failure(self, own: str) -> str:

@@ -278,14 +278,13 @@ class Launcher:
         """Collective. Exchanges stop requests and statistics until the script has ended
         everywhere."""
         while True:
-            census, saved_step = self.restart.census, self.restart.saved_step
-            flags = self.hangs.is_blocked, self.nonfinite.is_bad, census.is_due(saved_step)
+            replication = self.restart.replication
+            flags = self.hangs.is_blocked, self.nonfinite.is_bad, *replication.flags()
             counts = self.stop.exchange(self.ended.is_set(), *flags, *self.usage.flags())
-            ended, bad_ranks, is_census_due, *saving = counts
+            ended, bad_ranks, wanting, forbidding, *saving = counts
             if ended == self.ranks:
                 break
-            if is_census_due:
-                census.take(self.groups.control, saved_step)
+            replication.exchange(wanting, forbidding)
             self.hangs.some_ended = ended > 0
             self.log.exchange(self.groups.control)
             self.monitor.exchange()

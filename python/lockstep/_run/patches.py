@@ -238,6 +238,10 @@ SUPERVISING = (
         "Only if a host has an outdated checkpoint under the latest one's name: reads the copy.",
     ),
     Patch(
+        ("os.listdir", "os.scandir"),
+        "Only if `--checkpoints` is a mount point on separate disks: omits Lockstep's records.",
+    ),
+    Patch(
         FILE_FUNCTIONS,
         "Only with `--stage-python`, until step 1: reads installed packages from the bundle.",
     ),

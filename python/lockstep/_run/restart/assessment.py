@@ -55,6 +55,14 @@ class Assessment:
         return (self.save or self.candidate).modified_ns
 
     @property
+    def training_step(self) -> int:
+        """Returns the step after which it was saved, counted over all launches, or else -1."""
+        if self.save is not None and self.save.training_step > 0:
+            return self.save.training_step
+        steps = {int(value) for key, value in self.counters.items() if re.search("step|iter", key)}
+        return steps.pop() if len(steps) == 1 else -1
+
+    @property
     def may_be_sound(self) -> bool:
         """Returns whether it is complete or uncertain, and not known to hold NaN or Inf."""
         return self.state in (State.COMPLETE, State.UNCERTAIN) and not self.is_nonfinite

@@ -1,7 +1,7 @@
-"""The *ledger* of a disk: the copies that Lockstep has put there, and the launches so far.
+"""The *ledger* of a disk: the launches so far.
 
 The launch that has written a file follows from the file's time and this host's own clock. It shows
-which files belong to one run and to one save, and which save is the later, on any disks.
+which files belong to one run, and which save is the later, on any disks.
 """
 
 from __future__ import annotations
@@ -31,29 +31,31 @@ class Launch(NamedTuple):
 
 @dataclass
 class Ledger:
-    """A ledger is stored in the run directory, where no script takes it for a checkpoint."""
+    """A ledger is stored in the run directory, and in the store if the disk has one."""
 
     place: str  # the value of --checkpoints, as an absolute path
     mirror: str  # the directory for copies that cannot have their own path
     launches: list[Any] = field(default_factory=list)  # each with the time at which it has begun
-    copies: dict[str, Any] = field(default_factory=dict)  # the launch of each copy, by its key()
-    partials: list[str] = field(default_factory=list)  # the directories of unfinished copies
-    writers: dict[str, Any] = field(default_factory=dict)  # the census of shards.py
+    # Earlier releases had no catalog, and kept these: the launch of each copy by its size, time and
+    # path; for each kind of file, how many disks wrote their own, and the first; unfinished copies.
+    copies: dict[str, Any] = field(default_factory=dict)
+    writers: dict[str, Any] = field(default_factory=dict)
+    partials: list[str] = field(default_factory=list)
     # The next three fields hold for one run directory.
     run: str = ""
     start_from: str = ""  # the value that has been applied
     set_aside_before: int = 0  # the number of the launch that has applied it
 
     @staticmethod
-    def read(file: Path, new: Ledger, continues: bool) -> Ledger:
-        """Returns the latest ledger of the same place, from this run directory or one next to it.
-        `continues` means that the user has named this run directory."""
+    def read(file: Path, stored: Path, new: Ledger, continues: bool) -> Ledger:
+        """Returns the latest ledger of the same place, from this run directory, one next to it or
+        the store. `continues` means that the user has named this run directory."""
         found, owners = [], own_user_ids(file.parent)
-        for each in {file, *file.parent.parent.glob(f"*/{file.name}")}:
+        for each in {file, stored, *file.parent.parent.glob(f"*/{file.name}")}:
             with contextlib.suppress(OSError):
                 require_own_file(each, owners)
-                found.append((each.stat().st_mtime_ns, each))
-        for _, each in sorted(found, reverse=True):
+                found.append((each.stat().st_mtime_ns, each == file, each))
+        for *_, each in sorted(found, reverse=True):
             with contextlib.suppress(OSError, TypeError, ValueError):
                 ledger = Ledger(**json.loads(each.read_text()))
                 if each != file or not continues:
@@ -66,17 +68,23 @@ class Ledger:
         """Replaces the file atomically and durably. Raises OSError."""
         write_json(file, {**vars(self), "launches": self.launches[-MOST_LAUNCHES:]}, readers=OWNER)
 
-    def is_copy(self, file: File) -> bool:
-        return key(file) in self.copies or file.modified_ns == OLD_COPY_TIME_NS
+    def _migrated(self, fields: list[Any]) -> Launch:
+        """Returns a launch. It counts as one of a single disk if its first host saved all."""
+        needs_others = any(disks > 1 or (disks and first) for disks, first in self.writers.values())
+        launch = Launch(*fields)
+        return launch._replace(disks=1) if self.writers and not needs_others else launch
+
+    def launch_times(self) -> list[tuple[int, dict[str, Any]]]:
+        """Returns the LaunchTimes of job/saves/catalog.h."""
+        return [(began_ns, self._migrated(each)._asdict()) for began_ns, each in self.launches]
+
+    def launch_of_copy(self, file: File) -> Launch | None:
+        """Returns the launch of the original, if a release without catalogs has made this copy."""
+        if fields := self.copies.get(f"{file.size} {file.modified_ns} {file.path}"):
+            return self._migrated(fields)
+        return Launch() if file.modified_ns == OLD_COPY_TIME_NS else None
 
     def launch_of(self, file: File) -> Launch:
-        """Returns the launch that has written the file, or the original of a copy."""
-        earlier = (
-            launch for began_ns, launch in self.launches[::-1] if began_ns <= file.modified_ns
-        )
-        return Launch(*(self.copies.get(key(file)) or next(earlier, ())))
-
-
-def key(file: File) -> str:
-    """Returns a text that any write to the file changes, so that it then is no longer a copy."""
-    return f"{file.size} {file.modified_ns} {file.path}"
+        """Returns the launch in which this disk has written the file."""
+        earlier = (each for began_ns, each in self.launches[::-1] if began_ns <= file.modified_ns)
+        return Launch(*next(earlier, ()))

@@ -14,11 +14,11 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from ..._base.run_files import CODE_DIRECTORY, COPIES_DIRECTORY
+from ..._base.run_files import CODE_DIRECTORY, COPIES_DIRECTORY, LEDGER_FILE, STORES_DIRECTORY
 from ..._base.user_code import SITE_DIRECTORIES
 from .contents import STATE_SUFFIX, File, is_log_or_media
 
-PARTIAL_COPIES = ".lockstep-copy"  # see arrivals.py
+PARTIAL_COPIES = ".lockstep-copy"  # see job/saves/store.cpp
 SKIPPED_DIRECTORIES = {
     ".git",
     ".cache",
@@ -26,7 +26,6 @@ SKIPPED_DIRECTORIES = {
     "lost+found",
     CODE_DIRECTORY,
     COPIES_DIRECTORY,
-    PARTIAL_COPIES,
     *SITE_DIRECTORIES,
 }
 TRACKERS = {"wandb", "mlruns"}
@@ -88,6 +87,8 @@ class Listing:
 
     def _add(self, entry: os.DirEntry[str]) -> None:
         """Stores an entry as a file, as a link, or as a directory that remains to be listed."""
+        if entry.name.startswith((PARTIAL_COPIES, STORES_DIRECTORY, LEDGER_FILE)):
+            return
         if entry.name in SKIPPED_DIRECTORIES or (is_hidden(entry.name) and not entry.is_dir()):
             return
         if entry.is_dir(follow_symlinks=False):

@@ -1,50 +1,47 @@
 """Chooses the latest complete checkpoint on the disks of all hosts.
 
-The keepers exchange the listings of their stores (survey.py), so that each one's finder knows which
-shards exist. Each store then *offers* what its finder has chosen, and all ranks compare the offers.
+The keepers exchange their catalogs (survey.py), so that each one's finder knows the manifest of a
+save. Each root then *offers* what its finder has chosen, and all ranks compare the offers.
 """
 
 from __future__ import annotations
 
-import contextlib
 import functools
-import hashlib
 import os
+import shlex
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from ..._base.library import CHECKPOINT, LockstepError
-from ..._base.run_files import COPIES_DIRECTORY, LEDGER_FILE
-from ..disks import Disks
-from ..options import Options
-from ..run_directory import RunDirectory
-from .arrivals import Arrivals
 from .comparison import Order, order_of
 from .finder import Choice, Finder
-from .layout import Candidate, Place, candidate_at, is_companion, shown
-from .ledger import Launch, Ledger
+from .layout import Candidate, Place, candidate_at, is_companion, shown, without_numbers
+from .ledger import Launch
 from .origin import origin_warnings
 from .record import Record, records_beside
 from .resumption import SCRATCH, apply_start_from, resume_path
 from .saves import now
-from .shards import Shards
-from .survey import Listed, Store, whole
-
-GIVEN = "<start-from>"  # begins the names of the files at the path of --start-from
-DIGESTED_BYTES = 64 << 20  # the weights of two runs differ long before that
+from .survey import Json, Listed, Survey
 
 
 @dataclass
 class Offer:
-    """What the finder has made of one store."""
+    """What the finder has made of one root of one disk."""
 
-    store: int
+    keeper: int
+    is_copy: bool = False  # the root is a shelf or the mirror
     lines: list[str] = field(default_factory=list)  # for the log
     error: LockstepError | None = None  # why it cannot choose
     doubts: list[dict[str, float]] = field(default_factory=list)  # counters of rejected candidates
+    broken: list[str] = field(default_factory=list)  # what a script that searches must not find
     name: str = ""  # of the checkpoint; empty: none
+    seed: Json | None = None  # leads to its manifest, if the disk has a store
+    members: list[str] = field(default_factory=list)  # the names in that manifest
+    step: int = -1  # counted from the start of the training, if it is known
+    is_clocked: bool = False  # that step is from a step clock
     argument: str = ""  # the name of the path that the script gets for it
     place: str = ""  # its path and its host, for messages
     grade: int = -1  # the path of --start-from has none
@@ -66,121 +63,107 @@ class Offer:
         return not is_ordered and bool(self.digest and other.digest) and self.digest != other.digest
 
 
-class Offers:
-    """The stores of all disks. Store 2 K is the place of the K-th disk, and the next its mirror."""
+def _is_numbered_directory(seed: Json) -> bool:
+    return "is_directory" in seed and without_numbers(seed["name"]) != seed["name"]
 
-    def __init__(
-        self, options: Options, directory: RunDirectory, place: Place, has_begun: bool = False
-    ) -> None:
-        """Collective. Raises LockstepError on all ranks if a record of saves cannot be read.
-        `has_begun` means that the records on all disks already are those of this launch."""
-        self.options, self.directory, self.place = options, directory, place
-        self.has_begun = has_begun
-        self.world = world = directory.groups.world
-        self.run = run = Path(directory.path)
-        self.resumes = bool(options.checkpoints or options.on_restart)
-        self.needs_path = any("{checkpoint}" in each for each in options.on_restart)
-        disks = Disks(world, place.directory) if options.checkpoints else directory.disks
-        self.disks, self.given = disks, ""  # the path that --start-from names or has named
-        shares_run = disks.are_separate and not directory.disks.are_separate
-        self.file = run / (LEDGER_FILE + f"-{os.uname().nodename}" * shares_run)
-        self.record, self.ledger = Record(), Ledger(str(place.path), str(run / COPIES_DIRECTORY))
-        reports = list(filter(None, world.allgather_object(disks.is_keeper and self._report())))
+
+class Offers:
+    """The checkpoints of all disks."""
+
+    def __init__(self, survey: Survey) -> None:
+        """Collective. Raises LockstepError on all ranks if a record of saves cannot be read."""
+        self.survey, self.options = survey, survey.options
+        self.run, self.record = Path(survey.directory.path), Record()
+        self.needs_path = any("{checkpoint}" in each for each in self.options.on_restart)
+        self.own: dict[tuple[str, str], Listed] = {}  # this disk's candidates, by root and name
+        disks = survey.disks
+        reports = survey.world.allgather_object(disks.is_keeper and self._report())
         for each in reports:
             if isinstance(each, LockstepError):
                 raise each
-        stores, paths, applied, set_aside, runs = zip(*reports)
-        self.stores: list[Store] = sum(stores, [])
-        self.index = 2 * disks.keepers.index(disks.keeper)
-        self.mirror, self.given = paths[self.index // 2]
-        self.applies_start_from = bool(options.start_from) and not any(applied)
+        saves, paths, joined, applied, set_aside, runs = zip(*filter(None, reports))
+        self.saves: list[Listed] = sum(saves, [])
+        self.store, self.mirror, survey.given = paths[disks.keepers.index(disks.keeper)]
+        self.joined = dict(zip(disks.keepers, joined))  # the number of each disk's last launch
+        self.applies_start_from = bool(self.options.start_from) and not any(applied)
         self.set_aside_before = float("inf") if self.applies_start_from else max(set_aside)
         self.last_run = "" if self.applies_start_from else max(runs)
-        self.shards = Shards(self.stores)
-        self.broken: dict[Path, Listed] = {}  # the saves that have lost a shard with its disk
+        self.broken: dict[Path, Listed] = {}  # incomplete saves that a script may take for whole
+        if survey.opened:
+            survey.store.ask("exchange")
 
     def _report(self) -> Any:
         """Reads this disk's records. Returns what the other ranks need of it, or the error."""
-        start_from = self.options.start_from
-        continues = self.has_begun or bool(self.options.run_directory) or self.disks.rank == 0
+        survey, start_from = self.survey, self.options.start_from
+        continues = bool(survey.launch or self.options.run_directory) or survey.disks.rank == 0
         try:
+            if survey.resumes and not survey.launch:
+                survey.open(continues)
             self.record = record = Record.read(self.run) if continues else Record()
-            if self.resumes:
-                self.ledger = Ledger.read(self.file, self.ledger, continues)
-            ledger, named = self.ledger, start_from or record.start_from
-            self.given = "" if named == SCRATCH else named
-            Arrivals(ledger, self.file).discard()
-            if not os.path.isdir(ledger.mirror):
-                ledger.mirror = str(self.run / COPIES_DIRECTORY)
-            stores = [self._list(""), self._list(ledger.mirror)]
+            named = start_from or record.start_from
+            survey.given = "" if named == SCRATCH else named
+            if survey.opened:
+                self.own = survey.record(self._candidates())
         except LockstepError as error:
             return error
         except OSError as error:
             return LockstepError(f"cannot list the checkpoints: {error}", status=CHECKPOINT)
+        ledger, store = survey.ledger, str(survey.opened.path) if survey.opened else ""
+        joined = Launch(*ledger.launches[-1][1]).number if ledger.launches else 0
         is_applied = start_from in (ledger.start_from, record.start_from)
-        return stores, (ledger.mirror, self.given), is_applied, ledger.set_aside_before, ledger.run
+        saves = [listed for (root, _), listed in self.own.items() if not root]
+        paths = store, ledger.mirror, survey.given
+        return saves, paths, joined, is_applied, ledger.set_aside_before, ledger.run
 
-    def _list(self, root: str) -> Store:
-        """Returns the listing of a store. A run that has never left its disk needs none."""
-        launches = [Launch(*each) for _, each in self.ledger.launches] or [Launch()]
-        store, keeper = Store(launches, self.ledger.writers), self.disks.rank
-        has_left_disk = self.disks.are_separate or any(each.disks > 1 for each in launches)
-        if self.resumes and has_left_disk:
+    def _roots(self) -> list[str]:
+        store = self.survey.opened
+        shelves = sorted(map(str, store.path.glob("replicas-*"))) if store else []
+        return ["", self.survey.ledger.mirror, *shelves] if store else [""]
+
+    def _candidates(self) -> Iterator[tuple[str, str, Candidate]]:
+        """Yields this disk's candidates, each after its root and its name."""
+        survey = self.survey
+        for root in self._roots():
             for candidate in self._finder(root).candidates():
-                store.add(self.name_of(candidate.path, root), candidate, self.ledger, keeper)
-            given = self.given and candidate_at(self.path_of(GIVEN, root), is_declared=True)
-            if given:
-                store.add(GIVEN, given, self.ledger, keeper)
-        return store
-
-    def name_of(self, path: Path, root: str = "") -> str:
-        return os.path.relpath(path, root + os.path.abspath(self.place.base))
-
-    def path_of(self, name: str, root: str = "") -> Path:
-        """Returns the path of a name on this host. It is below `root`, whatever the name is."""
-        base = self.place.base
-        if name.startswith(GIVEN):
-            base, name = Path(self.given or GIVEN), "." + name.removeprefix(GIVEN)
-        return Path(root + os.path.abspath(base / name))
-
-    def may_write(self, name: str) -> bool:
-        """Returns whether this host's own command names a place that contains the file."""
-        path, given = self.path_of(name), self.given
-        return (
-            self.place.covers(path) or bool(given) and path.is_relative_to(os.path.abspath(given))
-        )
+                yield root, survey.name_of(candidate.path, root), candidate
+            path = survey.path_of(survey.given_name, root)
+            if given := survey.given and candidate_at(path, is_declared=True):
+                yield root, survey.given_name, given
 
     def _finder(self, root: str) -> Finder:
+        place = self.survey.place
         if root:
-            return Finder(Place(root + os.path.abspath(self.place.path)), Record())
-        return Finder(self.place, self.record, is_named=bool(self.options.checkpoints))
+            return Finder(Place(root + os.path.abspath(place.path)), Record())
+        return Finder(place, self.record, is_named=bool(self.options.checkpoints))
 
-    def _adjust(self, store: int, root: str, candidate: Candidate) -> Candidate | None:
-        """Returns the candidate with the files that other stores have of it, and any missing shard.
-        Returns None if --start-from has set it aside."""
-        name = self.name_of(candidate.path, root)
-        listed = self.stores[store].saves.get(name)
-        if listed and listed.launch.number < self.set_aside_before:
-            return None
-        if listed is None or not (candidate.is_directory or listed.matters):
+    def _manifest(self, root: str, path: Path) -> Json | None:
+        listed = self.own.get((root, self.survey.name_of(path, root)))
+        return self.survey.store.ask("manifest", listed.seed) if listed else None
+
+    def _adjust(self, root: str, candidate: Candidate) -> Candidate | None:
+        """Returns the candidate with the files that other disks have of it, and what is missing.
+        Returns None if --start-from has set it aside, or if it is a replica that is of no use."""
+        manifest = self._manifest(root, candidate.path)
+        if manifest is None:
             return candidate
-        if candidate.is_directory:
-            files = whole(name, listed, self.stores)
-            others = (
-                os.path.relpath(k, name) for k, v in files.items() if listed.files.get(k) != v
-            )
-            candidate = replace(candidate, elsewhere=tuple(others))
-            missing = self.shards.missing_in_directory(name, files)
-        else:
-            missing = self.shards.missing_next_to(listed)
-        if missing and self.shards.has_lost_disk(listed.launch):
+        listed = self.own[root, self.survey.name_of(candidate.path, root)]
+        name, missing = listed.seed["name"], manifest["missing"]
+        is_useless = root and (missing or manifest["is_withdrawn"])
+        if is_useless or manifest["launch"]["number"] < self.set_aside_before:
+            return None
+        if not (candidate.is_directory or listed.matters):
+            return candidate
+        # A kill in a new directory leaves what it would leave on a shared disk, too.
+        if missing and (manifest["has_lost_disk"] or not _is_numbered_directory(listed.seed)):
             self.broken[candidate.path] = listed
-        return replace(candidate, missing=missing)
+        inner = {os.path.relpath(k, name): v for k, v in manifest["members"].items()}
+        others = (k for k, v in inner.items() if k[:2] != ".." and candidate.versions.get(k) != v)
+        return replace(candidate, elsewhere=tuple(others), missing=missing)
 
-    def _offer(self, store: int, root: str) -> Offer:
-        """Runs the finder on one of this disk's stores."""
-        options, finder, offer = self.options, self._finder(root), Offer(store)
-        record = finder.record
+    def _offer(self, root: str) -> Offer:
+        """Runs the finder on one of this disk's roots."""
+        options, finder = self.options, self._finder(root)
+        record, offer = finder.record, Offer(self.survey.disks.rank, is_copy=bool(root))
         if record.launch == 0 and options.on_restart:
             for _, other in records_beside(self.run):
                 record.nonfinite.update(other.nonfinite)
@@ -191,14 +174,13 @@ class Offers:
             offer.lines = [
                 f"an earlier launch of this run has applied --start-from {record.start_from}"
             ]
-        finder.adjust = functools.partial(self._adjust, store, root)
+        finder.adjust = functools.partial(self._adjust, root)
         choice = finder.choose(self.needs_path)
         path = choice.path
 
         def warnings_about(checkpoint: Candidate) -> list[str]:
-            run = self.ledger.launch_of(checkpoint.files[0]).run
-            has_left_disk = bool(self.stores[store].saves)  # otherwise _list() lists nothing
-            is_of_run = has_left_disk and run and run == self.last_run
+            manifest = self._manifest(root, checkpoint.path)
+            is_of_run = manifest and "" != manifest["launch"]["run"] == self.last_run
             if is_of_run and record.command in ([], options.command):
                 return []  # another host may have recorded the save
             return origin_warnings(checkpoint, options.command, record, records_beside(self.run))
@@ -213,91 +195,145 @@ class Offers:
             offer.error, offer.doubts = error, [each.counters for each in rivals]
         self._refuse_search(offer, choice)
         if path is not None:
-            offer.name = offer.argument = GIVEN
+            offer.name = offer.argument = self.survey.given_name
             self._describe(offer, choice, root)
+            if listed := self.own.get((root, offer.name)):
+                offer.seed = listed.seed
         return offer
 
     def _refuse_search(self, offer: Offer, choice: Choice) -> None:
-        """Gives the offer an error if the script searches for its checkpoint, and would find a
-        broken one. Unlike a save that a kill has cut short, that may be marked as finished."""
+        """Gives the offer an error if the script searches for its checkpoint, and would find one
+        that lacks a host's part, or has parts of two steps."""
         broken = [each for each in choice.rejected if each in self.broken]
         if self.needs_path or not broken:
             return
-        problem = f"{shown(broken[0])} has lost a shard with the disk of another host"
-        hint = "bring that disk back, or move the save away so that the script does not find it"
+        problem = f"it would find {shown(broken[0])}, although {choice.rejected[broken[0]]}"
+        hint = f"restore that file, or move the save away. {self.start_anyway(offer)}"
         offer.error = LockstepError(f"the script was not started, because {problem}", hint)
         offer.doubts += [self.broken[each].counters for each in broken]
+        offer.broken = [self.broken[each].seed["name"] for each in broken]
+
+    def start_anyway(self, offer: Offer) -> str:
+        """Returns the option with which the script starts from whatever the disks have."""
+        if not self.options.on_restart:
+            return "To start with what each disk has, omit --checkpoints"
+        path = shlex.quote(shown(self.survey.path_of(offer.argument))) if offer.name else "PATH"
+        return f"To start with what the disks have, pass --start-from {path}, or else scratch"
 
     def _describe(self, offer: Offer, choice: Choice, root: str) -> None:
         """Fills in the fields of an offer that has a checkpoint."""
         if choice.chosen is None or choice.path is None:
             return
-        chosen, candidate = choice.chosen, choice.chosen.candidate
-        offer.name, offer.argument = (self.name_of(e, root) for e in (candidate.path, choice.path))
-        offer.place = f"{shown(candidate.path)} on {os.uname().nodename}"
+        survey, chosen, candidate = self.survey, choice.chosen, choice.chosen.candidate
+        offer.name, offer.argument = (
+            survey.name_of(e, root) for e in (candidate.path, choice.path)
+        )
+        path = shown(survey.path_of(offer.name))
+        offer.place = f"{'a copy of ' * bool(root)}{path} on {os.uname().nodename}"
+        offer.lines = [each.replace(shown(candidate.path), path) for each in offer.lines]
         offer.grade, offer.counters, offer.time_ns = chosen.grade, chosen.counters, chosen.time_ns
-        offer.launch = max(map(self.ledger.launch_of, candidate.files))
-        if self.disks.are_separate and not candidate.is_directory:
+        offer.launch = max(map(survey.ledger.launch_of, candidate.files))
+        offer.step = chosen.training_step
+        manifest = self._manifest(root, candidate.path)
+        if manifest is None:
+            return
+        offer.launch, offer.members = Launch(**manifest["launch"]), list(manifest["members"])
+        offer.step = offer.step if manifest["step"] < 0 else manifest["step"]
+        offer.is_clocked = manifest["step"] >= 0
+        if survey.disks.are_separate and not candidate.is_directory:
             offer.model = chosen.model
-            with contextlib.suppress(OSError), candidate.path.open("rb") as file:
-                if self.needs_path and not offer.launch.run:
-                    offer.digest = hashlib.sha256(file.read(DIGESTED_BYTES)).hexdigest()
+            if self.needs_path and not offer.launch.run:
+                offer.digest = survey.store.ask("hash", self.own[root, offer.name].seed)
 
     def _later(self, first: Offer, second: Offer) -> Offer:
         """Returns the offer to resume from, which is the first if both are equally good."""
         for new, old in (first, second), (second, first):
             # `new` wins if its launch also had the disk of `old`, even after a reset of counters.
-            if old.launch.number < new.launch.number == self.stores[old.store].joined:
+            if old.launch.number < new.launch.number == self.joined[old.keeper]:
                 return new
         order = order_of(second.counters, first.counters)
-        if first.grade != second.grade:
+        is_one_launch = first.launch.number == second.launch.number
+        has_steps = is_one_launch and first.is_clocked and second.is_clocked
+        # A copy has no record of saves, so its grade may be lower than that of its original.
+        if has_steps and without_numbers(first.name) == without_numbers(second.name):
+            is_later = second.step > first.step
+        elif first.grade != second.grade:
             is_later = second.grade > first.grade
+        elif has_steps:
+            is_later = second.step > first.step
         elif order in (Order.AHEAD, Order.BEHIND):
             is_later = order == Order.AHEAD
-        elif first.launch.number != second.launch.number:
+        elif not is_one_launch:
             is_later = second.launch.number > first.launch.number
         else:
             is_later = first.name != second.name and second.time_ns > first.time_ns
         return second if is_later else first
 
+    def _all_offers(self) -> list[Offer]:
+        """Collective. Returns the offer of each disk's place, and then those of copies."""
+        survey, used = self.survey, {"", *(root for root, _ in self.own)}
+        acts = survey.disks.is_keeper and survey.resumes
+        own = [self._offer(root) for root in self._roots() if acts and root in used]
+        offers: list[Offer] = sum(survey.world.allgather_object(own), [])
+        # Where a disk has the original, its finder decides, because it may have the record.
+        judged = {(each.seed["name"], each.modified_ns) for each in self.saves}
+        copies = [e for e in offers if e.is_copy and e.name and (e.name, e.time_ns) not in judged]
+        return [each for each in offers if not each.is_copy] + copies
+
     def latest(self) -> Offer:
         """Collective. Returns the best offer, or rank 0's if none has a checkpoint. Raises
         LockstepError on all ranks if a disk may have a later one, or one of another run."""
-        own = []
-        if self.disks.is_keeper and self.resumes:
-            own.append(self._offer(self.index, ""))
-            if self.stores[self.index + 1].saves:
-                own.append(self._offer(self.index + 1, self.mirror))
-        offers = [each for part in self.world.allgather_object(own) for each in part] or [Offer(0)]
+        offers = self._all_offers() or [Offer(0)]
         found = [each for each in offers if each.name]
         latest = functools.reduce(self._later, found) if found else offers[0]
         for each in offers:
             self._refuse_if_in_doubt(each, latest)
-        is_on_other_disk = latest.store > 1
-        if is_on_other_disk and latest.place:
-            latest.lines.insert(0, f"the latest checkpoint is {latest.place}")
+        if latest.place and latest is not offers[0]:
+            skipped = [each for each in offers[0].lines if each.startswith("warning: skipping")]
+            latest.lines[:0] = [*skipped, f"the latest checkpoint is {latest.place}"]
         return latest
 
     def _refuse_if_in_doubt(self, offer: Offer, latest: Offer) -> None:
         orders = {order_of(doubt, latest.counters) for doubt in offer.doubts}
         may_be_later = not latest.name or orders & {Order.AHEAD, Order.UNKNOWN}
-        if offer.error and may_be_later:
-            host = self.directory.groups.hosts[self.disks.keepers[offer.store // 2]]
-            where = f"on {host}, " if self.disks.are_separate else ""
+        # The script reads the latest checkpoint in place of broken files with the same names.
+        is_covered = offer.broken and {*offer.broken} <= {latest.name, *latest.members}
+        if offer.error and may_be_later and not is_covered:
+            host = self.survey.directory.groups.hosts[offer.keeper]
+            where = f"on {host}, " if self.survey.disks.are_separate else ""
             raise LockstepError(where + offer.error.message, offer.error.hint, CHECKPOINT)
         if offer.name and offer.is_of_other_run(latest):
             problem = f"the disks hold different runs: {latest.place}, and {offer.place}"
             hint = "move one away, or pass --start-from PATH or scratch with --on-restart"
             raise LockstepError(f"the script was not started, because {problem}", hint, CHECKPOINT)
 
+    def newer_than(self, latest: Offer) -> list[Json]:
+        """Returns the seeds of the other saves that a script may find by name or by date. It must
+        find the same on all disks. The latest launch's and the first disk's come last."""
+        found = []
+        for each in self.saves:
+            name = each.seed["name"]
+            is_ahead = order_of(each.counters, latest.counters) == Order.AHEAD
+            is_newer = (is_ahead or each.modified_ns >= latest.time_ns) and name != latest.name
+            is_of_series = without_numbers(name) == without_numbers(latest.name)
+            if is_newer and (each.matters or is_of_series):
+                manifest = self.survey.store.ask("manifest", each.seed)
+                if manifest and manifest["launch"]["number"] >= self.set_aside_before:
+                    found.append((manifest["launch"]["number"], -each.seed["keeper"], each.seed))
+        return [seed for *_, seed in sorted(found, key=lambda each: each[:2])]
+
     def begin_launch(self, latest: Offer) -> None:
         """Collective. Records this launch on each disk. Raises LockstepError on all ranks if that
         fails after --start-from, as the next launch would set the new checkpoints aside too."""
-        if not self.resumes:
+        survey = self.survey
+        if not survey.resumes:
             return
-        number = max(time.time_ns(), *(each.joined + 1 for each in self.stores))
-        number = self.world.gather_integers(number, "the number of the launch")[0]
-        ledger, disks, failure = self.ledger, self.disks, ""
+        number = max(time.time_ns(), max(self.joined.values()) + 1)
+        survey.launch = number = survey.world.gather_integers(number, "the number of the launch")[0]
+        ledger, disks, failure = survey.ledger, survey.disks, ""
+        if survey.opened:
+            survey.store.ask("end_launch")
+            ledger.copies, ledger.writers = {}, {}  # the catalog has taken them over
         continued = latest.launch.run if latest.place else self.last_run
         ledger.run = continued or str(number)
         ledger.launches.append(
@@ -307,7 +343,7 @@ class Offers:
         ledger.set_aside_before = int(min(self.set_aside_before, number))
         try:
             if disks.is_keeper:
-                ledger.write(self.file)
+                survey.write_ledger()
             if disks.rank == 0 and self.applies_start_from:
                 self.record.write(self.run)
         except OSError as error:

@@ -38,6 +38,11 @@ class Save:
     times: int = 1  # how often the script has saved to this path
     # This is like `files`, for the optimizer's files next to a declared file of weights.
     optimizer_files: dict[str, list[int]] = field(default_factory=dict)
+    first_step: int = 0  # the steps of the training before that launch
+
+    @property
+    def training_step(self) -> int:
+        return self.first_step + self.step
 
     @property
     def series(self) -> str:
@@ -58,6 +63,7 @@ class Record:
     latest: str | None = None  # the checkpoint from which a launch would resume
     identity: str = ""  # identifies the newest checkpoint, so that `progress` counts it once
     launch: int = 0
+    first_step: int = 0  # the steps of the training before that launch
     phase: str = ENDED
     parameters: int = 0  # the number of trained values; 0 until a step has been seen
     command: list[str] = field(default_factory=list)  # the command of the last launch with a step
@@ -97,11 +103,7 @@ class Record:
 
     def write(self, directory: Path) -> None:
         """Replaces the file atomically and durably. Raises OSError."""
-        fields = dataclasses.asdict(self)
-        for save in fields["saves"]:
-            if not save["optimizer_files"]:
-                del save["optimizer_files"]  # release 0.6.0 would reject the field
-        write_json(directory / SAVES_FILE, fields, readers=OWNER)
+        write_json(directory / SAVES_FILE, dataclasses.asdict(self), readers=OWNER)
 
     def save_at(self, path: Path) -> Save | None:
         """Returns the last save to this path, which may have been overwritten since."""
@@ -141,7 +143,7 @@ class Record:
     def add(self, candidate: Candidate, step: int, declared: bool = False) -> None:
         """Records the candidate as the newest save, in place of any earlier save to its path."""
         save = Save(str(candidate.path), self.launch, step, candidate.versions, declared)
-        save.optimizer_files = candidate.optimizer_versions
+        save.optimizer_files, save.first_step = candidate.optimizer_versions, self.first_step
         if (earlier := self.save_at(candidate.path)) is not None:
             is_later = (earlier.launch, earlier.step) != (self.launch, step)
             save.times = earlier.times + is_later

@@ -92,6 +92,7 @@ class Recorder(Isolated):
         choice = self._update(candidates, counts=record.launch > 0)
         record.end_nonfinite(candidates)
         record.launch += 1
+        record.first_step = self.saves.first_step
         if self.newest is not None and self.newest.save is None and not choice.has_rivals:
             record.add(self.newest.candidate, step=0)
         if record.ignored:

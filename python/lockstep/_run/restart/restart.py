@@ -21,16 +21,18 @@ from ..observers import Observer, Observers
 from ..options import Options
 from ..run_directory import RunDirectory
 from ..supervision.stop import Stop
-from .census import Census
-from .copies import Copies
+from .copies import Copies, Occasion
 from .finder import Finder
-from .layout import Place
+from .layout import Candidate, Place, shown
 from .offers import Offers
 from .origin import FOR_A_NEW_EXPERIMENT
-from .record import Record, Save
+from .record import Save
 from .recorder import Recorder
+from .redirection import hide_stores
 from .repeats import Repeats
+from .replication import Replication
 from .saves import Saves
+from .survey import Survey
 
 
 class Restart(Observer):
@@ -53,13 +55,18 @@ class Restart(Observer):
         self.first_progress = 0  # Record.progress before the script starts
         # The path and the size in bytes of the latest save, which another thread takes from here.
         self.new_saves: deque[tuple[str, int]] = deque(maxlen=1)
+        self.survey = Survey(options, directory, self.place)
         try:
-            record, self.added = self._begin()
+            offers = Offers(self.survey)
+            record, self.added = offers.record, self._begin(offers)
         except LockstepError as error:
             if error.status != CHECKPOINT:
                 raise
             directory.refuse(error)
         self.command = options.command + self.added
+        if offers.store and Path(offers.store).is_relative_to(self.place.base.resolve()):
+            hide_stores()
+        self.replication = Replication(self.survey, self.saves, offers.store, self._newest)
         if directory.rank == 0:
             finder = Finder(self.place, record, is_named=bool(options.checkpoints))
             self.recorder = Recorder(finder, self.saves, Path(directory.path))
@@ -71,48 +78,59 @@ class Restart(Observer):
             if self.repeats.previous is not None:
                 self.recorder.reading = self.repeats.reads.paused
 
-    def _begin(self) -> tuple[Record, list[str]]:
-        """Collective. Brings the latest checkpoint to all disks, and returns the record of saves
-        and the arguments to add. Raises LockstepError on all ranks if none can be chosen."""
-        offers = Offers(self.options, self.directory, self.place)
-        self.census = Census(offers)
+    def _begin(self, offers: Offers) -> list[str]:
+        """Collective. Brings the latest checkpoint to all disks, and returns the arguments to add.
+        Raises LockstepError on all ranks if none can be chosen."""
         latest = offers.latest()
         offers.begin_launch(latest)
+        self.saves.first_step = max(latest.step, 0)
         for line in latest.lines:
             self.directory.note(line)
         if latest.name and self.options.on_restart:
-            path = offers.path_of(latest.argument)
+            path = self.survey.path_of(latest.argument)
             text = shlex.join(self._arguments(path))
             self.directory.note(
                 f"found the checkpoint {path}; adding {text} to the script's arguments"
             )
-        path = Copies(offers, latest, self.stop).complete()
-        return offers.record, self._arguments(path) if latest.name else []
+        path = Copies(offers, latest, self.stop, Occasion.LAUNCH).complete()
+        return self._arguments(path) if latest.name else []
 
     def _arguments(self, path: Path) -> list[str]:
         return [each.replace("{checkpoint}", str(path)) for each in self.options.on_restart]
 
-    @property
-    def saved_step(self) -> object:
-        """Returns the step of this launch's latest recorded save on rank 0, and otherwise None."""
-        return self.recorder.status.get("step") if self.recorder else None
+    def _newest(self) -> Candidate | None:
+        """Returns rank 0's latest checkpoint, unless the weights have become NaN or Inf since."""
+        if self.recorder is None or self.recorder.record.nonfinite_step:
+            return None
+        newest = self.recorder.newest
+        return newest.candidate if newest else None
 
     def hand_over(self, reason: str) -> None:
-        """Collective, after the script. After a stop, copies the latest checkpoint to the other
-        disks, as a host may not come back. mpirun and Slurm would not leave the time for that."""
-        self.census.take(self.world, self.saved_step)
-        if job.hosts is None or reason not in ("SIGTERM", "SIGUSR1"):
+        """Collective, after the script. Copies the latest checkpoint to the first disk, or after a
+        stop to all, as a host may not come back. mpirun and Slurm leave no time after a stop."""
+        self.replication.finish()
+        has_time = not reason or (job.hosts is not None and reason in ("SIGTERM", "SIGUSR1"))
+        if not (has_time and self.survey.resumes and self.survey.disks.are_separate):
             return
         if self.recorder is not None:
             self.recorder.end(True)
         try:
-            offers = Offers(self.options, self.directory, self.place, has_begun=True)
-            if offers.disks.are_separate:
-                Copies(offers, offers.latest(), self.stop, is_last=True).complete()
+            offers = Offers(self.survey)
+            latest = offers.latest()
+            copies = Copies(offers, latest, self.stop, Occasion.STOP if reason else Occasion.END)
+            path = copies.complete()
         except LockstepError as error:
             if error.status != CHECKPOINT:
                 raise
-            self.directory.note(f"warning: the latest checkpoint was not copied: {error.message}")
+            problem = error.message.replace("the script was not started, because ", "")
+            self.directory.note(f"warning: the latest checkpoint was not copied: {problem}")
+            return
+        if latest.place and not reason and self.directory.rank == 0:
+            where = f"{self.directory.groups.hosts[0]}:{path}"
+            if copies.has_others:
+                store = shown(self.survey.store.path)
+                where += f"; other hosts' files with the same names are in {store}/replicas-*"
+            self.directory.note(f"the last checkpoint is complete in {where}")
 
     def install(self) -> None:
         """Begins to observe the script's calls of torch.save() and lockstep.saved()."""
@@ -153,6 +171,7 @@ class Restart(Observer):
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.saves.after_step()
+        self.replication.tick()
         if self.recorder is not None:
             self.recorder.after_step(optimizer)
         self._measure_save()

@@ -158,7 +158,9 @@ def _reason(chosen: Assessment, finder: Finder) -> str:
     save = chosen.save
     if save is not None and save.step > 0:
         how = "the script declared it" if save.declared else "Lockstep saw it saved"
-        return f"{how} after step {save.step} of launch {save.launch}, and it is still whole"
+        return (
+            f"{how} after step {save.training_step}, in launch {save.launch}, and it is still whole"
+        )
     if finder.place.is_pattern:
         return "it is the newest complete match of --checkpoints"
     return f"it is the newest complete checkpoint in {shown(finder.place.path)}"

@@ -64,6 +64,7 @@ class Saves:
         self.process = os.getpid()
         self.asynchronous = AsyncSaves(lambda: (now(), self.steps), self._after_async_save)
         self.steps = 0
+        self.first_step = 0  # the steps of the training before this launch
         # The end times and the numbers of the first step, all recent ones, and some in between.
         self.step_ends = array("d")
         self.ended_steps = array("q")

@@ -1,129 +1,201 @@
-"""The listings of the checkpoints on the disks of all hosts, and the saves that they form together.
+"""Lists one disk's files for its catalog.
 
-A disk has two *stores*: the place of --checkpoints, and the mirror of its ledger. A file's *name*
-is its path relative to the place, which may differ between the hosts. Its *kind* is the name
-without numbers, which all shards of a save share.
+A file is below a *root*: "" for the place of --checkpoints, or else a shelf of replicas or the
+ledger's mirror. Its *name* is its path relative to the place, which may differ between the hosts.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
-from dataclasses import dataclass, field
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ..._base.run_files import COPIES_DIRECTORY, LEDGER_FILE
+from ..disks import Disks
+from ..distributed.groups import NO_DEADLINE
+from ..options import Options
+from ..run_directory import RunDirectory
 from . import contents
 from .assessment import Grade, assess
-from .comparison import Order, order_of
-from .contents import File
-from .layout import POINTER_NAME, Candidate, without_numbers
+from .contents import STATE_SUFFIX, File, is_log_or_media
+from .layout import POINTER_NAME, STEP_WORD, Candidate, Place
 from .ledger import Launch, Ledger
+from .listing import Listing
 from .record import Record
+from .store import Store, find_store
 
-
-class Version(NamedTuple):
-    """One file in one store."""
-
-    keeper: int
-    size: int
-    modified_ns: int
-    mode: int
-    launch: Launch
-    is_copy: bool
-    counters: dict[str, float]
-    is_damaged: bool
-    shards: list[str]  # the files that it refers to, if it is the index of a sharded checkpoint
-    folders: list[tuple[int, int]]  # the mode and the time of each of its folders_of()
-
-    def serves_as(self, wanted: Version) -> bool:
-        """Returns whether this is the wanted file, or this host's own save of that step."""
-        if (self.size, self.modified_ns) == (wanted.size, wanted.modified_ns):
-            return True
-        is_alike = self.counters == wanted.counters and (self.counters or self.size == wanted.size)
-        is_sound = not (self.is_copy or self.is_damaged)
-        return bool(is_sound and is_alike and self.launch.number == wanted.launch.number)
-
-
-Files = dict[str, Version]  # by name
+GIVEN = "<start-from>"  # begins the names of the files of --start-from outside the place
+LOG, TEXT, STATE = range(3)  # the values of Role
+Json = dict[str, Any]  # a struct of job/saves
+# These counters differ between the shards of one save.
+OWN_COUNTER = re.compile(rf"rank|shard|^optimizer$|^name (?!{STEP_WORD}$)")
 
 
 class Listed(NamedTuple):
-    """A candidate in one store."""
+    """A candidate on one disk."""
 
-    files: Files
-    launch: Launch  # the latest of its files
+    seed: Json
     modified_ns: int
     counters: dict[str, float]
     matters: bool  # a script that searches for its checkpoint may look at it
 
 
-@dataclass
-class Store:
-    """The listing of one store."""
+def progress_of(counters: dict[str, float]) -> str:
+    """Returns a text that is equal for the parts of one save, or "" if nothing shows the step."""
+    return " ".join(f"{k}={v}" for k, v in sorted(counters.items()) if not OWN_COUNTER.search(k))
 
-    launches: list[Launch]  # in which its disk has taken part, or one unknown launch
-    writers: dict[str, Any]  # those of its ledger
-    saves: dict[str, Listed] = field(default_factory=dict)
+
+class Survey:
+    """This host's view of the checkpoints. Only a keeper has a ledger and a store."""
+
+    def __init__(self, options: Options, directory: RunDirectory, place: Place) -> None:
+        """Collective. Finds the disks."""
+        self.options, self.directory, self.place = options, directory, place
+        self.world, run = directory.groups.world, Path(directory.path)
+        self.resumes = bool(options.checkpoints or options.on_restart)
+        self.disks = Disks(self.world, place.directory) if options.checkpoints else directory.disks
+        shares_run = self.disks.are_separate and not directory.disks.are_separate
+        self.ledger_file = run / (LEDGER_FILE + f"-{os.uname().nodename}" * shares_run)
+        self.ledger = Ledger(str(place.path), str(run / COPIES_DIRECTORY))
+        self.given = ""  # the path that --start-from names or has named
+        self.opened: Store | None = None
+        self.launch = 0  # its number, once it has begun
 
     @property
-    def joined(self) -> int:
-        """Returns the number of its disk's last launch."""
-        return self.launches[-1].number
+    def store(self) -> Store:
+        assert self.opened is not None
+        return self.opened
 
-    def add(self, name: str, candidate: Candidate, ledger: Ledger, keeper: int) -> None:
-        """Lists a candidate, with the logs and configurations in it that the finder ignores."""
+    def open(self, continues: bool) -> None:
+        """Collective over the keepers. Reads the ledger, and opens the store if it needs one."""
+        own, mirror = self.ledger_file, self.ledger.mirror
+        path = find_store(self.place) if self.options.checkpoints else Path(f"{own}.store/0")
+        has_left_disk = self.disks.are_separate or path.is_dir()
+        if has_left_disk:
+            self._open_store(path)
+        self.ledger = Ledger.read(own, path / LEDGER_FILE, self.ledger, continues)
+        if not has_left_disk and any(Launch(*each).disks > 1 for _, each in self.ledger.launches):
+            self._open_store(path)
+        if not os.path.isdir(self.ledger.mirror):
+            self.ledger.mirror = mirror
+
+    def _open_store(self, path: Path) -> None:
+        keepers = self.directory.groups.connect(self.disks.keepers, NO_DEADLINE)
+        self.opened = Store(path.resolve(), self.place, keepers, self.disks.rank)
+
+    def write_ledger(self) -> None:
+        """Raises OSError if the ledger cannot be written to the run directory."""
+        if self.opened:
+            with contextlib.suppress(OSError):
+                self.ledger.write(self.store.path / LEDGER_FILE)
+        self.ledger.write(self.ledger_file)
+
+    def name_of(self, path: Path, root: str = "") -> str:
+        return os.path.relpath(path, root + os.path.abspath(self.place.base))
+
+    def path_of(self, name: str, root: str = "") -> Path:
+        """Returns the path of a name on this host. It is below `root`, whatever the name is."""
+        base = self.place.base
+        if name.startswith(GIVEN):
+            base, name = Path(self.given or GIVEN), "." + name.removeprefix(GIVEN)
+        return Path(root + os.path.abspath(base / name))
+
+    @property
+    def given_name(self) -> str:
+        path = Path(os.path.abspath(self.given))
+        return self.name_of(path) if self.place.covers(path) else GIVEN
+
+    def may_write(self, name: str, link: str = "") -> bool:
+        """Returns whether this host's own command names a place that contains the file, or the
+        target of a link in that place's directory."""
+        path, given = self.path_of(name), self.given
+        if link:
+            is_inside = path.is_relative_to(os.path.abspath(self.place.base))
+            return is_inside and self.place.covers(Path(os.path.normpath(path.parent / link)))
+        return (
+            self.place.covers(path) or bool(given) and path.is_relative_to(os.path.abspath(given))
+        )
+
+    def followed(self, name: str, root: str) -> str:
+        """Returns the name behind any links, unless those lead out of the place."""
+        if root or name.startswith(GIVEN):
+            return name
+        base, real = self.place.base.resolve(), self.path_of(name).resolve()
+        return os.path.relpath(real, base) if real.is_relative_to(base) else name
+
+    def holding(self, name: str, root: str = "") -> Json:
+        """Describes a file for the catalog, without opening it."""
+        path = self.path_of(name, root)
+        role = STATE if STATE_SUFFIX.search(path.name) else TEXT
+        file: Json = dict(name=name, role=LOG if is_log_or_media(path.name) else role)
+        if path.is_symlink() and (target := self.followed(name, root)) != name:
+            file.update(link=os.path.relpath(self.path_of(target), path.parent), role=TEXT)
+        paths = dict(path=self.store.relative(path), root=self.store.relative(root))
+        return dict(paths, file=file, reading=dict(is_listed=True))
+
+    def links(self, listing: Listing) -> list[Json]:
+        """Describes the links to checkpoints, such as `latest`."""
+        paths = [*listing.links, *(each.path for each in listing.files if each.path.is_symlink())]
+        found = (self.holding(self.name_of(each)) for each in paths)
+        links = (each for each in found if "link" in each["file"])
+        return [e for e in links if self.may_write(e["file"]["name"], e["file"]["link"])]
+
+    def _read(self, name: str, root: str, progress: str) -> Json:
+        """Describes a file with what its contents show. `progress` is that of its candidate."""
+        holding, file = self.holding(name, root), File.at(self.path_of(name, root))
+        held = contents.of(file)
+        # torch.distributed.checkpoint pickles the names of its shards into this file.
+        index = file.path.read_text("latin-1") if file.path.name == ".metadata" else ""
+        holding["reading"].update(
+            is_damaged=bool(held.damage),
+            progress=progress_of(held.counters) or progress,
+            shards=sorted(set(re.findall(r"__\d+_\d+\.distcp", index))),
+        )
+        if launch := self.ledger.launch_of_copy(file):
+            holding["is_copy"], holding["file"]["launch"] = True, launch._asdict()
+        return holding
+
+    def _list(self, root: str, name: str, candidate: Candidate) -> tuple[Listed, list[Json]]:
+        """Describes a candidate and its files, with the logs that the finder ignores."""
+        assessed, real = assess(candidate, [], Record()), self.followed(name, root)
         paths = [each.path for each in (*candidate.files, *candidate.optimizer_files)]
-        files = {}
-        for path in filter(os.path.isfile, {*paths, *candidate.path.rglob("*")}):
-            own = os.path.normpath(Path(name, os.path.relpath(path, candidate.path)))
-            files[own] = _version(own, File.at(path), ledger, keeper)
-        assessed = assess(candidate, [], Record())
+        paths += filter(os.path.isfile, candidate.path.rglob("*"))
+        inner = (Path(real, os.path.relpath(each, candidate.path)) for each in paths)
+        names = sorted({os.path.normpath(each) for each in inner})
+        seed = dict(keeper=self.disks.rank, root=self.store.relative(root), name=real)
+        seed |= dict(is_directory=True) if candidate.is_directory else dict(files=names)
         counters = {k: v for k, v in assessed.counters.items() if not re.search("rank|shard", k)}
         is_state = assessed.grade > Grade.DOUBTFUL or assessed.damage or assessed.model
         matters = bool(is_state or POINTER_NAME.search(candidate.path.name))
-        launch = max(map(ledger.launch_of, candidate.files))
-        self.saves[name] = Listed(files, launch, candidate.modified_ns, counters, matters)
+        holdings = [self._read(each, root, progress_of(counters)) for each in names]
+        return Listed(seed, candidate.modified_ns, counters, matters), holdings
 
+    def record(self, found: Iterable[tuple[str, str, Candidate]]) -> dict[tuple[str, str], Listed]:
+        """Records the candidates, each after its root and its name, and returns them by those."""
+        self.store.ask("read_clocks", self.ledger.launch_times())
+        saves, holdings = {}, self.links(Listing(self.place.base))
+        for root, name, candidate in found:
+            saves[root, name], own = self._list(root, name, candidate)
+            holdings += own
+        self.store.ask("refresh", [holdings, False])
+        return saves
 
-def folders_of(name: str, path: Path) -> list[Path]:
-    """Returns the directories from that of a file up to the place, or at least the first."""
-    return list(path.parents)[: max(1, len([each for each in Path(name).parts if each != ".."]))]
-
-
-def _version(name: str, file: File, ledger: Ledger, keeper: int) -> Version:
-    held = contents.of(file)
-    # torch.distributed.checkpoint pickles the names of its shards into this file.
-    index = file.path.read_text("latin-1") if file.path.name == ".metadata" else ""
-    shards = sorted(set(re.findall(r"__\d+_\d+\.distcp", index)))
-    status = file.size, file.modified_ns, file.path.stat().st_mode
-    origin = ledger.launch_of(file), ledger.is_copy(file)
-    folders = [
-        (each.st_mode, each.st_mtime_ns) for each in map(os.stat, folders_of(name, file.path))
-    ]
-    return Version(keeper, *status, *origin, held.counters, bool(held.damage), shards, folders)
-
-
-def _is_better(version: Version, known: Version) -> bool:
-    """Returns whether `version` replaces `known`: its counters are not behind, and it is of a later
-    launch, or the original of the same launch where `known` is a copy."""
-    if order_of(version.counters, known.counters) == Order.BEHIND:
-        return False
-    if version.launch.number != known.launch.number:
-        return version.launch.number > known.launch.number
-    return known.is_copy and not version.is_copy
-
-
-def whole(name: str, own: Listed, stores: list[Store]) -> Files:
-    """Completes one store's files of a save with those of the others. Shards that an earlier launch
-    has left under this name are omitted."""
-    files = dict(own.files)
-    for part in (store.saves[name] for store in stores if name in store.saves):
-        for path, version in part.files.items():
-            fits = version.launch.number <= own.launch.number
-            fits &= version.launch.run in ("", own.launch.run)
-            if fits and (path not in files or _is_better(version, files[path])):
-                files[path] = version
-    by_launch = sorted(files.items(), key=lambda item: item[1].launch)
-    latest = {without_numbers(path): version.launch.number for path, version in by_launch}
-    return {k: v for k, v in files.items() if v.launch.number == latest[without_numbers(k)]}
+    def record_finished(self) -> bool:
+        """Records the saves that the script has finished. Returns whether any file is new. It
+        opens no file through Python, where that would count as a read of the script."""
+        place = self.place
+        self.store.ask("read_clocks", self.ledger.launch_times())
+        with contextlib.suppress(OSError):  # the script may be removing files
+            listing = Listing(place.base)
+            sources = place.candidates() if place.is_pattern else [listing]
+            paths = {file.path for each in sources for file in each.files}
+            folders = {each.parent for each in paths if STATE_SUFFIX.search(each.name)}
+            beside = (file for folder in folders for file in folder.glob("*"))
+            paths.update(each for each in beside if place.covers(each) and each.is_file())
+            names = {self.followed(self.name_of(each), "") for each in paths}
+            holdings = [*map(self.holding, names), *self.links(listing)]
+            return bool(self.store.ask("refresh", [holdings, True]))
+        return True

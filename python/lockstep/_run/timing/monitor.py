@@ -217,6 +217,7 @@ class Monitor(Observer):
         knows_wait = self.waits.seen if self.timeline.stream is None else self.waits.seen_gradients
         if save := self.restart.latest_save():
             self.status["checkpoint"] = save
+        self.status["replicated"] = self.restart.replication.status
         self.status["compression_levels"] = self.levels
         request = dict(
             self.facts,
