@@ -177,11 +177,29 @@ for _ in range(int(sys.argv[1])): step()"""
     (tmp_path / "own.py").write_text(DDP_SCRIPT.replace("96", "512") + ending)
     said = scale(f"{RARE_STATE} --set sync.period=4 --sweep steps=200,40 -- own.py {{steps}}")
     long, short = rows(tmp_path)
-    # Each period sends a byte per weight, and every 16th also two moments of four bytes each.
-    weights = 2 * 64 * 512 + 512 + 64
-    assert float(long["wire_bytes_per_step"]) == pytest.approx(4 / 3 * weights * 1.5 / 4, rel=0.05)
+    # Each period sends 25.9 % of the weights' bytes, and every 16th also two exact moments. So
+    # early in a run, each one is audited as well, on 128 values of each of the four tensors.
+    size = 4 * (2 * 64 * 512 + 512 + 64)
+    period = 0.259 * size + 2 * size / 16 + 4 * 4 * 128
+    assert float(long["wire_bytes_per_step"]) == pytest.approx(4 / 3 * period / 4, rel=0.02)
     assert short["wire_bytes_per_step"] == ""
     assert "the optimizer's state is averaged only every" in " ".join(said.split())
+
+
+def test_timed_launch_sends_no_diagnosis_between_its_steps(scale, tmp_path):
+    """Other runs update it every 3 s. Those bytes would count as the steps'."""
+    ending = """
+status = Path(sys.argv[1]).with_name("status.json")
+while not status.exists():
+    time.sleep(0.01)
+first = status.read_text()
+step()
+time.sleep(4)
+assert status.read_text() == first
+for _ in range(99): step()"""
+    (tmp_path / "own.py").write_text("from pathlib import Path" + DDP_SCRIPT + ending)
+    scale("--ranks 2 -- own.py {run_dir}")
+    assert float(rows(tmp_path)[0]["forward_ms"]) > 0  # from the diagnosis at the end
 
 
 def test_placeholder_named_like_a_section_has_its_value_on_one_rank(scale, tmp_path):

@@ -18,6 +18,11 @@ UNCOUNTED = -1
 FIRST_STEPS = 2  # these broadcast the model, and are not compressed
 
 
+def is_studied() -> bool:
+    """Returns whether `lockstep scale` has launched this rank."""
+    return "LOCKSTEP_TRAFFIC" in os.environ
+
+
 class Traffic(Observer):
     """A step has no count if NCCL, Gloo or MPI's own all-reduce may have sent some of its bytes."""
 
@@ -25,7 +30,7 @@ class Traffic(Observer):
         self.context = context
         self.is_countable = context.options.settings.get("allreduce.name") != "library"
         library().lockstep_private_host_bytes.restype = c_int64
-        self.is_studied = "LOCKSTEP_TRAFFIC" in os.environ or bool(context.options.simulated_link)
+        self.is_studied = is_studied() or bool(context.options.simulated_link)
         self.total = 0
         self.steps = self.bytes = 0  # after the first steps
 

@@ -29,6 +29,7 @@ from ..observers import Observer
 from ..progress.history import History
 from ..progress.progress import Progress
 from ..progress.step_log import device_of
+from ..progress.traffic import is_studied
 from ..restart.restart import Restart
 from ..supervision.gpu_position import GpuPosition
 from ..supervision.mistakes import Mistakes
@@ -99,6 +100,9 @@ class Monitor(Observer):
         self.phases = Phases(self.timeline, self.waits, progress, nonfinite, mistakes)
         self.sampler = lines.LineSampler(self.timeline.add_sample)
         self.rounds = 0
+        # A study counts the bytes of a timed launch. An update sends some kB, so updates by the
+        # clock would make that count depend on the speed of the machine.
+        self.is_timed_launch = bool(communication.options.steps) and is_studied()
         self.is_installed = False
         self.has_warned = False
         # The timeline does not have the first step anyway.
@@ -181,10 +185,12 @@ class Monitor(Observer):
             self.status["wire_bytes_per_step"] = int(sum(each.sent for each in entries))
 
     def exchange(self) -> None:
-        """Collective, in each round of supervision. Updates status.json every few rounds."""
+        """Collective, in each round of supervision. Updates status.json every few rounds, but in
+        a timed launch of a study only in the first."""
         self.rounds += 1
         self._log_history()
-        if self.rounds % ROUNDS_PER_UPDATE == 1:
+        is_due = self.rounds % ROUNDS_PER_UPDATE == 1
+        if self.rounds == 1 or (is_due and not self.is_timed_launch):
             self._update(last=False)
 
     def finish(self, prints: bool) -> dict[str, object]:
