@@ -140,7 +140,7 @@ def losses(lab):
     time.sleep(6)
     assert job.is_running() and "error" not in job.log(), job.log()
     os.kill(process_of(job, 2), signal.SIGKILL)
-    job.finish(4, 137)
+    job.finish(137)
     assert all("rank 2 was lost" in job.log(node) for node in (0, 1)), job.log()
     assert read(lab, "lost", "outcome.json")["failed_host"] == "n2"
     job = lab.start("platform", "--set=compress.name=int4", *ENDLESS, per_host=1)

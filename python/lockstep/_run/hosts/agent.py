@@ -1,8 +1,9 @@
 """The process that the user starts on each host. It runs torchrun's agent, or the one rank that a
 platform has asked for, and starts that again after a failure.
 
-All ranks of a job exit with the same code (lifeline.py), so all hosts decide alike. Each attempt
-has a new process, and so a new store if this host serves it. A *token* tells these stores apart.
+If one rank fails, all exit (lifeline.py). The agents then agree on one exit code, and on whether to
+restart (ending.py). Each attempt has a new process, and so a new store if this host serves it. A
+*token* tells these stores apart.
 """
 
 from __future__ import annotations
@@ -28,10 +29,12 @@ from ..check.descendants import children
 from ..options import Options
 from . import sockets
 from .arrival import STOP_SIGNALS, Patience, absent, client_of, peek, reach
+from .ending import KILL_AFTER_S, Ending, Report
 
 VARIABLE = "LOCKSTEP_AGENT"  # names the file in which the ranks leave facts for their agent
 RELAUNCH = "LOCKSTEP_RELAUNCH"
 FINAL = 0, STOPPED, CHECKPOINT, DIVERGED  # a restart would not change these results
+DEPARTURES = signal.SIGTERM, signal.SIGHUP  # an elastic job continues without the signalled host
 C10D_PORT, JOIN_WITHIN_S = 29400, 600  # the defaults of --rdzv-backend=c10d
 TOKEN = "lockstep/token"
 LOOK_EVERY_S, TOKEN_LOOKS = 0.25, 20  # the agent that serves a store may connect after the others
@@ -49,6 +52,23 @@ def _print_failure(text: str) -> None:
     _print(f"communication error [on {socket.gethostname()}]: {text}")
 
 
+def facts_in(file: Path) -> dict[str, Any]:
+    """Returns the JSON lines that an agent and its ranks have left in its file, merged."""
+    with contextlib.suppress(OSError):
+        lines = file.read_text().split("\n")[:-1]  # a rank may still be writing the last one
+        return {key: value for line in lines for key, value in json.loads(line).items()}
+    return {}
+
+
+def _signal_ranks(number: int) -> bool:
+    """Sends a signal to this host's ranks, and returns whether there are any."""
+    ranks = children()
+    for rank in ranks:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(rank, number)
+    return bool(ranks)
+
+
 class Agent:
     """One launch of this host's ranks."""
 
@@ -59,6 +79,9 @@ class Agent:
         self.command: list[str] = options.agent["command"]
         self.max_restarts: int = options.agent["max_restarts"]
         self.was_signalled = False
+        self.is_leaving = False  # the signal concerns only this host of an elastic job
+        self.has_killed = False  # this host's ranks have outlived a failure on another host
+        self.ending: Ending | None = None  # None until the hosts have met, and for a single one
         self.is_elastic = False  # the job continues if hosts come or go
         # A restart replaces this process, so what outlives it is in the environment.
         self.restarts = int(os.environ.get(RELAUNCH) or 0) if VARIABLE in os.environ else 0
@@ -76,12 +99,13 @@ class Agent:
         self.close_rendezvous: Callable[[], object] = lambda: None
 
     def _facts(self) -> dict[str, Any]:
-        """Returns the JSON lines that the ranks have left in the agent's file, merged."""
-        lines = self.file.read_text().splitlines() if self.file.exists() else []
-        return {key: value for line in lines for key, value in json.loads(line).items()}
+        return facts_in(self.file)
+
+    def _write_facts(self, **facts: object) -> None:
+        self.file.write_text(json.dumps(facts) + "\n")
 
     def run(self) -> NoReturn:
-        """Runs this host's ranks once, and then restarts this process or exits with their code."""
+        """Runs this host's ranks once, and then restarts this process or exits, as all hosts do."""
         if self.earlier.get("run") and not self.options.run_directory:
             self.command.insert(2, f"--run-dir={self.earlier['run']}")
         threading.Thread(target=self._forward_signals, daemon=True).start()
@@ -89,34 +113,77 @@ class Agent:
         if code < 0:
             _print(f"a rank on {socket.gethostname()} was killed by {signal.Signals(-code).name}")
             code = 128 - code  # as a shell reports a signal
-        if not self.was_signalled and self._have_hosts_changed(code):
+        code, is_stopped, is_last = self._agree(code)
+        if not is_stopped and self._have_hosts_changed(code):
             _print("the hosts have changed; repeating the rendezvous")
             self._restart(self.restarts)
         # A stop for lack of memory has the code of any stop, but a restart frees that memory.
         needs_memory = self._facts().get("needs_memory") == self.restarts
         is_final = code in FINAL and not needs_memory
-        if is_final or self.was_signalled or self.restarts >= self.max_restarts:
+        if is_final or is_stopped or is_last:
             # torchrun too leaves the rendezvous open after a signal, for the same command.
-            may_continue_later = code == STOPPED or self.was_signalled
-            owns_rendezvous = self.serves or not self.token
-            if owns_rendezvous and not may_continue_later:
-                with contextlib.suppress(Exception):
-                    self.close_rendezvous()
-            self._exit(code, is_regular=code == 0)
+            self._leave(code, may_continue_later=code == STOPPED or is_stopped)
         _print(f"exited with code {code}; restart {self.restarts + 1} of {self.max_restarts}")
         self._restart(self.restarts + 1)
+
+    def _leave(self, code: int, may_continue_later: bool) -> NoReturn:
+        """Exits, after closing the rendezvous if the job is over."""
+        owns_rendezvous = self.serves or not self.token
+        if owns_rendezvous and not may_continue_later:
+            with contextlib.suppress(Exception):
+                self.close_rendezvous()
+        is_waiting = self.ending is not None and self.ending.thread.is_alive()
+        self._exit(code, is_regular=code == 0 and not is_waiting)
+
+    def _begin_ending(self, node: int, nodes: int) -> None:
+        """Prepares the agreement with the other agents. It must precede the start of the ranks."""
+        if nodes > 1:
+            self.ending = Ending(node, nodes, lambda: self._facts().get("agents"), self._kill_ranks)
+            if self.ending.server is not None:
+                self._write_facts(port=self.ending.server.port)
+
+    def _kill_ranks(self) -> None:
+        _print(f"killing the ranks, which still run {KILL_AFTER_S} s after another host has failed")
+        self.has_killed = True
+        _signal_ranks(signal.SIGKILL)
+
+    def _agree(self, code: int) -> tuple[int, bool, bool]:
+        """Returns the job's exit code, given that of this host's ranks; whether a signal forbids a
+        restart; and whether the restarts are used up. All hosts that stay get the same result."""
+        is_last = self.restarts >= self.max_restarts
+        if self.ending is None:
+            return code, self.was_signalled, is_last
+        own = Report(self.ending.node, socket.gethostname(), code, self.was_signalled, is_last)
+        if self.is_leaving:
+            own = own._replace(code=None, is_signalled=False, is_last=False)
+        verdict = self.ending.agree(own._replace(code=None) if self.has_killed else own)
+        if verdict is None or verdict.code is None or self.is_leaving:
+            return code, self.was_signalled, is_last
+        if verdict.code == 0 and code != 0:  # the others have taken this host for lost, and left
+            return code, self.was_signalled, True
+        if verdict.code != code:
+            where = f"node {verdict.node} ({verdict.host})"
+            _print(f"the job's exit code is {verdict.code}, which comes from {where}")
+        if verdict.is_last and not is_last and verdict.code not in FINAL:
+            _print("another host has used up its --max-restarts")
+        return verdict.code, verdict.is_signalled or self.was_signalled, verdict.is_last
 
     def _have_hosts_changed(self, code: int) -> bool:
         """Returns whether the attempt has ended without a failure, and so costs no restart."""
         facts = self._facts()
         if code == STOPPED:  # only the host that gets SIGTERM leaves, whereas SIGUSR1 stops the job
             return self.is_elastic and facts.get("reason") == "SIGTERM"
-        lacks_rendezvous = code == COMMUNICATION and "run" not in facts
+        lacks_rendezvous = code == COMMUNICATION and not self._has_met()
         may_restart = self.is_elastic or self.max_restarts > 0
         if not (lacks_rendezvous and may_restart):
             return False
         # A new token shows that this host had joined the store of an attempt that was ending.
         return bool(self.token) and not self.serves and self._read_token() != self.token
+
+    def _has_met(self) -> bool:
+        """Returns whether this host has taken part in the same attempt as the others."""
+        has_verdict = self.ending is not None and self.ending.verdict is not None
+        return has_verdict or "run" in self._facts()
 
     def _read_token(self) -> str:
         """Returns the token of the store, or "" if it has none or does not answer."""
@@ -128,9 +195,8 @@ class Agent:
     def _restart(self, restarts: int) -> NoReturn:
         """Replaces this process. The next one keeps the run directory, and waits until the store
         that is `ending` has gone."""
-        run = self._facts().get("run")
-        ending = self.token if run and not self.serves else ""
-        self.file.write_text(json.dumps(dict(run=run or self.earlier.get("run"), ending=ending)))
+        run = self._facts().get("run") or self.earlier.get("run")
+        self._write_facts(run=run, ending=self.token if self._has_met() and not self.serves else "")
         os.environ[RELAUNCH] = str(restarts)
         os.closerange(3, 4096)  # all but the standard streams, so that the store's port is free
         os.execv(sys.executable, [sys.executable, *sys.argv])
@@ -148,14 +214,17 @@ class Agent:
         while number := signal.sigwait(STOP_SIGNALS | {signal.SIGHUP}):
             if number == signal.SIGHUP and is_hangup_ignored:
                 continue
+            self.is_leaving = self.is_elastic and number in DEPARTURES
             self.was_signalled = True
-            if not (ranks := children()):
+            if _signal_ranks(number):
+                continue
+            if self.ending is None or not self.ending.interrupt(self.is_leaving):
                 self._exit(STOPPED)
-            for rank in ranks:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(rank, number)
 
     def _run_rank(self) -> int:
+        place = [os.environ.get(name, "") for name in ("RANK", "WORLD_SIZE")]
+        if all(each.isdecimal() for each in place):  # otherwise the rank reports the error
+            self._begin_ending(*map(int, place))
         return subprocess.call(self.command, start_new_session=True)
 
     def _run_torchrun(self) -> int:
@@ -163,6 +232,7 @@ class Agent:
         from torch.distributed import run
         from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
         from torch.distributed.elastic.rendezvous import RendezvousClosedError, registry
+        from torch.distributed.elastic.utils import store
 
         # The ranks report their own errors.
         logging.getLogger("torch.distributed.elastic.multiprocessing.api").disabled = True
@@ -172,11 +242,12 @@ class Agent:
         self.is_elastic = ":" in parsed.nnodes
         create = registry.get_rendezvous_handler
         vars(registry)["get_rendezvous_handler"] = lambda each: self._adapt(parsed, create, each)
+        vars(store)["barrier"] = lambda *_, **__: None  # the exit barrier, which Ending replaces
         try:
             run.run(parsed)
         except HostsChanged:
             self.is_elastic = True
-            self.file.write_text(json.dumps({**self._facts(), "reason": "SIGTERM"}))
+            self._write_facts(**{**self._facts(), "reason": "SIGTERM"})
             return STOPPED
         except ChildFailedError as failed:
             codes = [each.exitcode for each in failed.failures.values()]
@@ -209,7 +280,10 @@ class Agent:
         def meet_once() -> Any:  # torchrun's agent asks again only if the hosts have changed
             handler.next_rendezvous = refuse
             with sockets.kept_alive():
-                return meet()
+                met = meet()
+            # Before PyTorch 2.4, the result is a tuple that begins with the store.
+            self._begin_ending(*met[1:] if isinstance(met, tuple) else (met.rank, met.world_size))
+            return met
 
         def count_while_running() -> int:
             """Returns the number of waiting hosts, or 0 once the ranks are ending anyway."""

@@ -117,7 +117,7 @@ def _number(name: str, default: int | None = None) -> int:
     return int(text)
 
 
-def _serve(address: str, port: int) -> object:
+def serve(address: str, port: int) -> Any:
     """Returns the store of rank 0, as init_process_group() would start it."""
     shared: dict[str, Any] = dict(is_master=True, wait_for_workers=False, multi_tenant=True)
     try:
@@ -141,7 +141,7 @@ class Arrival:
             raise LockstepError(problem, "ranks count from 0")
         self.address, self.port = os.environ["MASTER_ADDR"], _number("MASTER_PORT", DEFAULT_PORT)
         serves = self.rank == 0 and os.environ.get(AGENT_STORE) != "True"
-        self.server = _serve(self.address, self.port) if serves else None
+        self.server = serve(self.address, self.port) if serves else None
         patience = RankPatience(options, warns=os.environ.get("LOCAL_RANK", "0") == "0")
         client, ends = patience.connect(self.address, self.port)
         common = {

@@ -8,13 +8,14 @@ import math
 import os
 import threading
 from concurrent.futures import Future, wait
+from pathlib import Path
 from typing import Any
 
 from ..._base import job, torch_private
 from ..._base.library import COMMUNICATION, LockstepError
 from ..options import Options
 from . import sockets
-from .agent import VARIABLE
+from .agent import VARIABLE, facts_in
 from .arrival import Arrival, RankPatience
 from .carrier import Carrier, calm_gloo_threads
 from .lifeline import Lifeline
@@ -31,6 +32,7 @@ class Hosts:
         self.agent_file = os.environ.pop(VARIABLE, "")
         try:
             self.arrival = Arrival(options)
+            self._introduce_agents()
             self._connect(options)
         except LockstepError:
             raise
@@ -39,6 +41,15 @@ class Hosts:
             raise LockstepError(problem, HINT, COMMUNICATION) from None
         calm_gloo_threads()
         job.hosts = self
+
+    def _introduce_agents(self) -> None:
+        """Collective. Tells each agent where that of rank 0 serves the store of ending.py."""
+        arrival = self.arrival
+        if arrival.rank == 0:
+            port = self.agent_file and facts_in(Path(self.agent_file)).get("port")
+            arrival.store.set("agents", json.dumps(port and [arrival.own_address(), port]))
+        if self.agent_file:
+            self.tell_agent(agents=json.loads(arrival.store.get("agents")))
 
     def _connect(self, options: Options) -> None:
         """Collective. Creates the Lifeline and the Carrier on another thread, because Gloo waits in
