@@ -107,28 +107,43 @@ torch.manual_seed(dist.get_rank() if "unseeded" in sys.argv else 0)
 student, teacher = (fully_shard(torch.nn.Linear(5, 3), mesh=mesh) for _ in range(2))
 teacher.load_state_dict(student.state_dict())
 unused = fully_shard(torch.nn.Linear(5, 3, device="meta"), mesh=mesh)
+average, low = student.weight.detach().clone(), student.weight.to_local().detach().bfloat16()
+other = average * 2 if "scaled" in sys.argv else torch.zeros_like(average)
+if "flat" in sys.argv:
+    flat = torch.cat([each.to_local().flatten() for each in student.parameters()])
 student(torch.ones(5)).sum().backward()
-torch.save([each.weight.full_tensor().detach() for each in (student, teacher)],
+assert torch.equal(low, student.weight.to_local().bfloat16())
+torch.save([each.full_tensor().detach() for each in (student.weight, teacher.weight, average)],
            f"weights.{dist.get_rank()}")
 """
 
 
 @pytest.mark.basic
 @needs_compressible_fsdp
-def test_a_sharded_copy_of_unequal_replicas_becomes_equal_too(scripts):
+def test_copies_of_unequal_replicas_become_equal_too(scripts):
     scripts.write(COPIES)
-    student, teacher = train(scripts, SINGLE_RANK_NODES, "unseeded", ranks=2)
-    assert torch.equal(student, teacher)
-    (warning,) = scripts.warnings()
-    assert "fsdp.within_nodes: the nodes have initialised different weights" in warning
-    assert "Any other copy" in warning and "from one seed" in warning
+    student, teacher, average = train(scripts, SINGLE_RANK_NODES, "unseeded", ranks=2)
+    assert torch.equal(student, teacher) and torch.equal(student, average)
+    assert "fsdp.within_nodes: the nodes have initialised different weights" in scripts.log
+    assert not scripts.warnings()
+
+
+@pytest.mark.slow
+@needs_compressible_fsdp
+@pytest.mark.parametrize("kind", ["scaled", "flat"])
+def test_other_tensors_from_unequal_replicas_stop_the_job(scripts, kind):
+    scripts.write(COPIES)
+    scripts.torchrun("train.py", "unseeded", kind, ranks=2)
+    train(scripts, SINGLE_RANK_NODES, kind, ranks=2)
+    scripts.run(*overrides(SINGLE_RANK_NODES), "train.py", "unseeded", kind, ranks=2, status=2)
+    assert "fsdp.within_nodes: the nodes have" in scripts.log and "one seed" in scripts.log
 
 
 @pytest.mark.basic
 @needs_compressible_fsdp
 def test_a_script_without_a_mesh_stays_on_the_cpus_of_a_node_without_gpus(scripts):
     scripts.write(COPIES.replace(", mesh=mesh", ""))
-    student, teacher = train(scripts, SINGLE_RANK_NODES, ranks=2)
+    student, teacher, _ = train(scripts, SINGLE_RANK_NODES, ranks=2)
     assert torch.equal(student, teacher) and student.is_cpu
     assert "each of 2 nodes shards its own replica" in scripts.log
 
@@ -155,7 +170,109 @@ def test_the_log_names_what_the_new_mesh_breaks_before_the_script_fails(scripts)
     before, _ = scripts.log.split("AssertionError", 1)
     (note,) = re.findall("fsdp.within_nodes gives .*", before)
     assert "expects a 1-D mesh fails" in note and "remove the setting" in note
-    assert "own gradient norm, counts each value once per node" in note
+
+
+OWN_NORM = """
+import torch, torch.distributed as dist, torch.distributed.checkpoint as checkpoint
+import torch.distributed._functional_collectives as functional
+from torch.distributed.device_mesh import init_device_mesh
+from torch.distributed.fsdp import fully_shard
+dist.init_process_group("gloo")
+torch.manual_seed(0)
+net = torch.nn.Sequential(torch.nn.Linear(7, 9), torch.nn.Tanh(), torch.nn.Linear(9, 7))
+for layer in net[0], net:
+    fully_shard(layer, mesh=init_device_mesh("cpu", (dist.get_world_size(),)))
+parameters = list(net.parameters())
+optimizer = torch.optim.AdamW(parameters, lr=0.1, eps=0.1)
+torch.manual_seed(dist.get_rank())
+
+def grads():
+    return [each.grad for each in parameters]
+
+def summed(tensor, **options):
+    dist.all_reduce(tensor, **options)
+    return tensor
+
+def train(after_backward, model=net, update=optimizer.step, steps=3):
+    for step in range(steps):
+        optimizer.zero_grad()
+        x = torch.randn(16, 7)
+        loss = (model(x) - x).square().mean()
+        loss.backward()
+        after_backward(step, loss.detach())
+        update()
+    torch.save([each.full_tensor().detach() for each in parameters], f"weights.{dist.get_rank()}")
+"""
+WRONG_SUMS = {
+    "tensors": "summed(sum(each.to_local().square().sum() for each in grads()))",
+    "floats": "summed(torch.tensor([loss, sum(e.to_local().norm().item()**2 for e in grads())]))",
+    "attribute": "summed(torch.stack([each._local_tensor.norm() for each in grads()]) ** 2)",
+    "late": "step == 18 and summed(torch.zeros(2).add_(parameters[0].to_local().detach().sum()))",
+    "partial": "functional.all_reduce(grads()[0].sum().to_local(), 'avg', dist.group.WORLD)",
+}
+
+
+@needs_compressible_fsdp
+@pytest.mark.parametrize(
+    "way",
+    ["tensors", *(pytest.param(each, marks=pytest.mark.slow) for each in list(WRONG_SUMS)[1:])],
+)
+def test_a_sum_of_local_shards_over_the_nodes_stops_the_job(scripts, way):
+    scripts.write(OWN_NORM, f"train(lambda step, loss: {WRONG_SUMS[way]}, steps=20)")
+    settings, ranks = (WITHIN_NODES, 4) if way == "floats" else (SINGLE_RANK_NODES, 2)
+    scripts.run(*overrides(settings), ranks=ranks, status=2)
+    assert "fsdp.within_nodes does not work with the sum of local shards" in scripts.log
+    assert scripts.read("outcome.json")["step"] == (18 if way == "late" else 0)
+
+
+RIGHT_SUMS = """
+mesh = parameters[0].device_mesh
+shards = mesh.get_group(mesh.ndim - 1)
+averages = [each.detach().clone() for each in parameters]
+
+@torch.no_grad()
+def after_backward(step, loss):
+    local = [each.grad.to_local() for each in parameters]
+    own = summed(sum(each.square().sum() for each in local), group=shards).sqrt()
+    floats = summed(torch.tensor(sum(each.norm().item() ** 2 for each in local)), group=shards)
+    norm = torch.nn.utils.clip_grad_norm_(parameters, 0.1).full_tensor()
+    torch.testing.assert_close([own, floats.sqrt()], [norm, norm])
+    for average, each in zip(averages, parameters):
+        average.to_local().lerp_(each._local_tensor, 0.1)
+    summed(torch.stack([loss, own, floats, norm, parameters[0].full_tensor().norm()]))
+    summed(local[0].new_tensor(16.0) + loss.to(local[0]) + torch.zeros_like(local[0]).sum())
+    summed(local[0].isnan().any().float())
+    summed(summed(local[0].norm(), op=dist.ReduceOp.MAX))
+    if step == 1:
+        checkpoint.save(net.state_dict(), checkpoint_id="saved")
+        with torch.inference_mode():
+            summed(net(torch.ones(7)).sum())
+        net.reshard()
+"""
+
+
+@needs_compressible_fsdp
+@pytest.mark.parametrize(
+    "settings, ranks, call",
+    [
+        pytest.param(SINGLE_RANK_NODES, 2, "train(after_backward)", id="plain"),
+        pytest.param(WITHIN_NODES, 4, "train(after_backward)", id="four", marks=pytest.mark.slow),
+        pytest.param(
+            SINGLE_RANK_NODES,
+            2,
+            "torch.set_default_device('cpu')\n"
+            "compiled = (torch.compile(each, backend='aot_eager') for each in (net, optimizer.step))\n"
+            "train(after_backward, *compiled, steps=18)",
+            id="compiled",
+            marks=pytest.mark.slow,
+        ),
+    ],
+)
+def test_other_uses_of_local_shards_give_torchruns_weights(scripts, settings, ranks, call):
+    scripts.write(OWN_NORM, RIGHT_SUMS, call)
+    weights = train(scripts, settings, ranks=ranks)
+    scripts.torchrun("train.py", ranks=ranks)
+    assert distance(weights, scripts.saved("weights", 1)[0]) < 1e-5
 
 
 def test_sharding_within_nodes_keeps_the_result_and_the_checkpoint(scripts, exact):

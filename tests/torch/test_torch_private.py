@@ -439,6 +439,8 @@ if torch.__version__ >= "2.9":
         )
         assert "ReduceScatter" in type(group.collective).__name__ and not group.has_own_collectives
         assert private_fsdp.fsdp_parameter(record) is layer.weight
+        shard = getattr(layer.weight, private_fsdp.LOCAL_TENSOR)
+        assert private_fsdp.local_tensor(layer.weight) is shard and type(shard) is torch.Tensor
         assert private_fsdp.uninitialised_fsdp_root(layer._get_fsdp_state()) is layer
         gradients = []
         private_fsdp.after_fsdp_backward(

@@ -68,3 +68,28 @@ def test_timeout_of_a_group(world):
     group = dist.new_group(timeout=timeout)
     assert private_dispatch.group_timeout(group, cpu) == timeout
     assert private_dispatch.timeout_of(world._get_backend(cpu)) == dist.default_pg_timeout
+
+
+def test_a_view_has_a_base():
+    whole = torch.zeros(2)
+    assert private_dispatch.base_of(whole[0]) is whole is private_dispatch.base_of(whole)
+
+
+def test_a_gradient_hook_runs_in_a_backward_pass():
+    weight, seen = torch.zeros((), requires_grad=True), [private_dispatch.is_in_backward()]
+    weight.register_hook(lambda _: seen.append(private_dispatch.is_in_backward()))
+    weight.backward()
+    assert seen == [False, True]
+
+
+def test_function_modes_are_listed_and_replaced():
+    with torch.device("meta"):
+        (mode,) = private_dispatch.function_modes()
+        private_dispatch.set_function_modes([])
+        assert torch.zeros(1).is_cpu and private_dispatch.is_default_device_mode(mode)
+        private_dispatch.set_function_modes([mode])
+        assert torch.zeros(1).is_meta
+    if torch.__version__ >= "2.6":  # the first release with FSDP2
+        operator = getattr(torch.ops, private_dispatch.FUNCTIONAL).all_reduce
+        assert private_dispatch.functional_name(operator) == "all_reduce"
+    assert private_dispatch.functional_name(torch.add) == ""

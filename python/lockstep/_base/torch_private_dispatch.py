@@ -85,4 +85,38 @@ def remove_kernels(library: Any) -> None:
 def is_computed(tensor: torch.Tensor) -> bool:
     """Returns whether autograd has recorded a tensor's origin. A view's own `grad_fn` raises an
     error if the view was made under no_grad() and its base has changed since."""
-    return (tensor if tensor._base is None else tensor._base).grad_fn is not None
+    return base_of(tensor).grad_fn is not None
+
+
+def base_of(tensor: torch.Tensor) -> torch.Tensor:
+    """Returns the tensor of which this one is a view, or else this one."""
+    return tensor if tensor._base is None else tensor._base
+
+
+def is_in_backward() -> bool:
+    return torch._C._current_graph_task_id() != -1
+
+
+def functional_name(function: object) -> str:
+    """Returns the name of a functional collective that a TorchFunctionMode sees, and else ""."""
+    namespace, _, name = getattr(function, "_qualified_op_name", "").partition("::")
+    return str(name) if namespace == FUNCTIONAL else ""
+
+
+def function_modes() -> list[Any]:
+    """Returns this thread's active instances of TorchFunctionMode, with the innermost last."""
+    modes: list[Any] = vars(torch.overrides)["_get_current_function_mode_stack"]()
+    return modes
+
+
+def set_function_modes(modes: list[Any]) -> None:
+    for _ in function_modes():
+        torch._C._pop_torch_function_stack()
+    for each in modes:
+        torch._C._push_on_torch_function_stack(each)
+
+
+def is_default_device_mode(mode: object) -> bool:
+    """Returns whether a mode is that of torch.set_default_device() or `with torch.device()`. It
+    keeps itself outermost."""
+    return type(mode).__name__ == "DeviceContext"

@@ -93,6 +93,9 @@ def uninitialised_fsdp_root(state: Any) -> nn.Module | None:
 fsdp_parameter_name: Callable[[Any], str] = operator.attrgetter("_param_fqn")
 # This returns the current DTensor of one of FSDP's parameter records.
 fsdp_parameter: Callable[[Any], Any] = operator.attrgetter("sharded_param")
+LOCAL_TENSOR = "_local_tensor"
+# This returns the very tensor that holds a DTensor's shard, whereas to_local() may return a view.
+local_tensor: Callable[[Any], Any] = operator.attrgetter(LOCAL_TENSOR)
 
 
 def fsdp_sizes(record: Any) -> tuple[int, int]:

@@ -38,6 +38,8 @@ DDP_JOINED = f"{DDP}._sync_final_model"
 FSDP = "torch.distributed.fsdp"
 FSDP_START = f"{FSDP}._fully_shard._fsdp_state.FSDPState._lazy_init"
 FSDP_REDUCE = f"{FSDP}._fully_shard._fsdp_param_group.foreach_reduce"
+TO_LOCAL = "torch.distributed.tensor.DTensor.to_local"
+BACKWARD = "torch.autograd.backward", "torch.Tensor.backward"
 STREAM_WAIT = "torch.cuda.Event.wait"  # Stream.wait_event() and wait_stream() call it
 FILE_FUNCTIONS = (
     *(
@@ -194,6 +196,11 @@ SUPERVISING = (
         (FSDP_START, FSDP_REDUCE, f"{FSDP}.fully_shard"),
         "Only with a compressor or `fsdp.within_nodes`: attaches the compressor, shows it "
         "the parameters of each reduce-scatter, and replaces the mesh.",
+    ),
+    Patch(
+        (TO_LOCAL, *BACKWARD),
+        "Only with `fsdp.within_nodes`: follows the script's local shards, to stop a sum of them "
+        "over several nodes.",
     ),
     Patch(
         GPU_WAITS,

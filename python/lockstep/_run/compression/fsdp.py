@@ -201,8 +201,8 @@ def install(context: Context) -> None:
     def initialise_and_prepare(initialise: Callable[[Any], None], state: Any) -> None:
         root = private.uninitialised_fsdp_root(state)
         initialise(state)
-        if root is not None and within_nodes is not None:
-            within_nodes.before_first_pass(root)
+        if within_nodes is not None:
+            within_nodes.before_pass(root)
         if root is not None and context.compresses:
             _compress(context, root, passes)
 

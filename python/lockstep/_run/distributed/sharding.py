@@ -6,7 +6,6 @@ The result is the same up to rounding, but a node must hold the whole model and 
 
 from __future__ import annotations
 
-import itertools
 import socket
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -15,24 +14,21 @@ import torch
 import torch.distributed as dist
 from torch import nn
 
-from ..._base.drift import checksums
+from ..._base.library import LockstepError
 from ..._base.torch_private import own_modules, own_parameters
 from ..._base.torch_private_fsdp import fsdp_parameters, is_fsdp_layer
 from .context import Context
+from .first_replica import Copies, differing
 from .groups import own_subgroup, ranks_per_node
+from .local_shards import LocalShards
 
 SETTING = "fsdp.within_nodes"
 COPIES_OF_TRAINED = 4  # the parameter, its gradient, and the two moments of Adam
 OTHER_MESH = (
-    f"{SETTING} gives the parameters a 2-D mesh. Code that expects a 1-D mesh fails, and a sum of "
-    "local shards over all ranks, as in a script's own gradient norm, counts each value once per "
-    "node. In both cases, remove the setting, or use the parameters' device_mesh['dp_shard']"
+    f"{SETTING} gives the parameters a 2-D mesh. If code that expects a 1-D mesh fails, remove the "
+    "setting, or use the parameters' device_mesh['dp_shard']"
 )
-UNEQUAL = (
-    f"{SETTING}: the nodes have initialised different weights, so the newly sharded modules get "
-    "those of the first node. Any other copy, such as a moving average in a list, stays unequal; "
-    "if the script has one, initialise all ranks from one seed, or remove the setting"
-)
+UNEQUAL = f"{SETTING}: the nodes have initialised different weights"
 
 
 def memory_text(parameters: Iterable[torch.Tensor], per_node: int, ranks: int) -> str:
@@ -62,6 +58,7 @@ class WithinNodes:
         self.context = context
         self.meshes: dict[tuple[Any, str], Any] = {}  # by default process group and device type
         self.new_layers: list[nn.Module] = []  # those sharded since the last first pass of a model
+        self.local_shards = LocalShards(context, SETTING)
 
     def shard(self, fully_shard: Callable[..., Any], module: Any, **options: Any) -> Any:
         """Calls fully_shard() with the mesh of the nodes in place of one of all ranks."""
@@ -118,22 +115,50 @@ class WithinNodes:
             groups: Any = [own_subgroup(each.tolist()) for each in (ranks.T, ranks)]
             names = "dp_replicate", "dp_shard"
             self.meshes[key] = DeviceMesh.from_group(groups, device, ranks, mesh_dim_names=names)
+            self.local_shards.add_mesh(self.meshes[key])
             self.context.note_once(OTHER_MESH)
         return self.meshes[key]
 
-    def before_first_pass(self, model: nn.Module) -> None:
+    def before_pass(self, new_model: nn.Module | None) -> None:
+        """Precedes each layer's forward pass. Collective if it is the first one of a model."""
+        derived = [] if new_model is None else list(self.local_shards.local.keys())
+        self.local_shards.end()
+        if new_model is not None:
+            self._before_first_pass(new_model, derived)
+
+    def _before_first_pass(self, model: nn.Module, derived: list[torch.Tensor]) -> None:
         """Collective. Makes the replicas equal, and prints the memory that the model needs."""
         # A moving average may never run a forward pass, so all new layers are included.
         layers, self.new_layers = nn.ModuleList([model, *self.new_layers]), []
         for mesh in self.meshes.values():
-            if _copy_first_replica(layers, mesh):
-                self.context.warn_once(UNEQUAL)
+            self._equalise(layers, mesh, derived)
             if own := [each for each in fsdp_parameters(model) if each.device_mesh == mesh]:
+                self.local_shards.add_model(model)
                 nodes, per_node = mesh.shape
                 self.context.note_once(
                     f"{SETTING}: each of {nodes} nodes shards its own replica over {per_node} "
                     f"rank(s); {memory_text(own, per_node, nodes * per_node)}"
                 )
+
+    def _equalise(self, layers: nn.Module, mesh: Any, derived: list[torch.Tensor]) -> None:
+        """Collective. Gives all nodes the first one's shards, also in the script's copies. Ends the
+        job if other tensors, such as those `derived` from the shards, stay unequal."""
+        own = (each for each in fsdp_parameters(layers) if each.device_mesh == mesh)
+        local = (each.data.to_local() for each in own)
+        shards = [each for each in local if each.numel() and not each.is_meta]
+        if not (unequal := differing(shards, mesh)):
+            return
+        copies = Copies(shards, mesh)
+        for shard in unequal:
+            copies.take_first_replica(shard)
+        if (shape := copies.unequal_shape(derived)) is not None:
+            problem = (
+                f"{UNEQUAL}, and the script has a shard of shape {list(shape)} that differs "
+                "between the replicas too, but is no plain copy of a parameter's"
+            )
+            hint = "call torch.manual_seed() with one seed on all ranks before creating the model"
+            self.context.directory.abort(LockstepError(problem, f"{hint}, or remove the setting"))
+        self.context.note_once(f"{UNEQUAL}, so the model and its copies get the first node's")
 
 
 def _unsharded_parameters(module: nn.Module) -> Iterable[torch.Tensor]:
@@ -142,23 +167,3 @@ def _unsharded_parameters(module: nn.Module) -> Iterable[torch.Tensor]:
     for child in own_modules(module).values():
         if child is not None and not is_fsdp_layer(child):
             yield from _unsharded_parameters(child)
-
-
-def _copy_first_replica(layers: nn.Module, mesh: Any) -> bool:
-    """Collective. Broadcasts the shards that differ between nodes, and returns whether any did.
-
-    A script that expects no replicas may initialise each rank's shard from another seed.
-    """
-    local = (each.data.to_local() for each in fsdp_parameters(layers) if each.device_mesh == mesh)
-    group, shards = mesh.get_group(0), [each for each in local if each.numel() and not each.is_meta]
-    if not shards:
-        return False
-    own = torch.tensor(checksums(shards), device=mesh.device_type)
-    everyone = [torch.empty_like(own) for _ in range(group.size())]
-    dist.all_gather(everyone, own, group=group)
-    differs = (torch.stack(everyone) != everyone[0]).any(2).any(0).tolist()
-    for shard in itertools.compress(shards, differs):
-        staged = shard.to(mesh.device_type).contiguous()  # it may be offloaded to the CPU
-        dist.broadcast(staged, dist.get_global_rank(group, 0), group=group)
-        shard.copy_(staged)
-    return any(differs)
