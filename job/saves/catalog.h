@@ -44,6 +44,8 @@ class Catalog {
   [[nodiscard]] bool is_cancelled() const { return is_cancelled_; }
   /// Remembers what the other disks have written, in case they are lost.
   void learn(const std::vector<Inventory>& disks);
+  /// Raises a writer's closed step.
+  void note_closure(const Closure& closure);
   /// Writes the catalog. If that succeeds, it removes the clocks, because their launch is over.
   void end_launch();
 
@@ -65,7 +67,6 @@ class Catalog {
   void find_origin(Holding& holding) const;
   /// Adds or updates a listed file. Returns false if it is left out as part of an unfinished save.
   bool record(const Holding& listed, std::map<std::string, Holding>& held, bool is_running) const;
-  void note_closure(const Closure& closure);
   void verify(const Arrival& arrival) const;
   void place(const Arrival& arrival, std::map<std::filesystem::path, std::int64_t>& folder_times) const;
   std::error_code write();

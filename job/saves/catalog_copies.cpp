@@ -96,6 +96,11 @@ void Catalog::publish(const std::vector<Arrival>& arrivals, const std::set<std::
 }
 
 void Catalog::remove(const std::set<std::string>& paths) {
+  std::set<std::string> hashes, twins;
+  for (const Holding& each : inventory_.held)
+    if (paths.contains(each.path)) hashes.insert(each.file.hash);
+  for (const Holding& each : inventory_.held)
+    if (hashes.contains(each.file.hash) && is_unchanged(each)) twins.insert(each.path);
   std::vector<Holding> kept;
   for (Holding& each : inventory_.held) {
     const bool is_shelved =
@@ -117,6 +122,9 @@ void Catalog::remove(const std::set<std::string>& paths) {
     }
   }
   inventory_.held = std::move(kept);
+  // Removing a second link to a file changes its status, but not its contents.
+  for (Holding& each : inventory_.held)
+    if (twins.contains(each.path)) each.changed_ns = inspect(each).value_or(each).changed_ns;
   static_cast<void>(write());
 }
 

@@ -166,6 +166,17 @@ std::vector<Order> Distribution::agreed_plan(const std::set<std::string>& foreig
   return orders;
 }
 
+void Distribution::close_chosen() {
+  for (const Seed& seed : request_.chosen) {
+    const SaveManifest manifest = manifest_of(seed, keeper_.holdings());
+    if (manifest.anchor == nullptr || !manifest.missing.empty()) continue;
+    const SavedFile& file = manifest.anchor->file;
+    const std::int64_t step = file.moment.is_known() ? file.moment.step + 1 : kEveryStep;
+    for (const int writer : keeper_.holdings().writers(file.launch.number))
+      keeper_.catalog().note_closure({file.launch.number, writer, step});
+  }
+}
+
 std::vector<std::string> Distribution::run(const std::set<std::string>& foreign,
                                            const FetchProgress& on_progress) {
   if (const std::string failure = keeper_.fetch(agreed_plan(foreign), on_progress); !failure.empty())
@@ -174,6 +185,7 @@ std::vector<std::string> Distribution::run(const std::set<std::string>& foreign,
   for (const std::string& name : chosen_.inherited)
     if (std::ranges::count(mirrored_, name) == 0) inherited.insert(keeper_.site().path_of(name, ""));
   keeper_.catalog().adopt(inherited);
+  if (!request_.start_anyway.empty()) close_chosen();
   keeper_.exchange();
   find_wanted();
   // Without a checkpoint, the replicas may be all that is left.

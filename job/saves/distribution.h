@@ -52,6 +52,8 @@ class Distribution {
   std::vector<Order> plan(const std::set<std::string>& foreign);
   /// Collective. Throws the first error of any keeper's plan.
   std::vector<Order> agreed_plan(const std::set<std::string>& foreign);
+  /// Notes that the checkpoint is complete, so that the later loss of a disk does not put that in doubt.
+  void close_chosen();
 
   Keeper& keeper_;
   DistributionRequest request_;

@@ -29,7 +29,7 @@ bool has_several_writers(const SaveManifest& manifest) {
 }
 
 bool is_usable(const SaveManifest& manifest) {
-  return manifest.anchor != nullptr && manifest.missing.empty();
+  return manifest.anchor != nullptr && manifest.missing.empty() && manifest.is_closed;
 }
 
 }  // namespace
@@ -124,6 +124,10 @@ bool Replicator::replicate(const Seed& seed, std::int64_t most_bytes) {
   }
   const std::vector<Order> orders = orders_for(manifest, most_bytes);
   if (!keeper_.keepers().any(!orders.empty())) return true;
+  if (keeper_.keepers().any(!has_room(orders, manifest))) {
+    remove_older(manifest);
+    std::tie(exposed_, result_.name) = std::tuple(std::nullopt, "");
+  }
   result_.warning = keeper_.first_failure(has_room(orders, manifest) ? "" : "no space is left for replicas");
   if (!result_.warning.empty()) return false;
   const Clock::time_point began = Clock::now();
@@ -165,18 +169,14 @@ std::vector<Order> Replicator::orders_for(const SaveManifest& manifest, std::int
   return orders;
 }
 
-bool Replicator::has_room(const std::vector<Order>& orders, const SaveManifest& manifest) {
+bool Replicator::has_room(const std::vector<Order>& orders, const SaveManifest& manifest) const {
   std::int64_t needed = 0;
   for (const Order& each : orders) needed += each.file.size;
   for (const Version* each : manifest.members)
     if (each->file.launch.keeper == keeper_.rank()) needed += 2 * each->file.size;
-  const auto fits = [&] {
-    std::error_code error;
-    const std::uintmax_t available = std::filesystem::space(keeper_.site().store, error).available;
-    return orders.empty() || (!error && std::cmp_less_equal(needed, available));
-  };
-  if (!fits()) remove_older(manifest);
-  return fits();
+  std::error_code error;
+  const std::uintmax_t available = std::filesystem::space(keeper_.site().store, error).available;
+  return orders.empty() || (!error && std::cmp_less_equal(needed, available));
 }
 
 void Replicator::remove_older(const SaveManifest& manifest) {

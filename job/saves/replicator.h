@@ -48,7 +48,7 @@ class Replicator {
   /// Returns the previous disk's files that have no replica, and this disk's own if they may vanish.
   [[nodiscard]] std::vector<Order> orders_for(const SaveManifest& manifest, std::int64_t most_bytes) const;
   /// Returns whether the replicas leave space for two more saves of this disk.
-  bool has_room(const std::vector<Order>& orders, const SaveManifest& manifest);
+  [[nodiscard]] bool has_room(const std::vector<Order>& orders, const SaveManifest& manifest) const;
   void remove_older(const SaveManifest& manifest);
   /// Collective. Returns whether all keepers have the time for this many more bytes.
   bool goes_on(std::int64_t bytes);

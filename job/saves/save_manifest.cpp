@@ -270,6 +270,7 @@ class Assembly {
       const bool is_lost = !holdings_.is_present(launch_.number, writer);
       manifest_.has_lost_disk = manifest_.has_lost_disk || is_lost;
       if (holdings_.is_closed(launch_.number, writer, anchor_.file.moment)) continue;
+      manifest_.is_closed = false;
       const Versions previous = anchor_.file.moment.is_known() ? previous_save() : Versions();
       compare_with(previous, writer);
       const bool is_silent = previous.empty() && !is_indexed && !contributors.contains(writer);

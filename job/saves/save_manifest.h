@@ -28,6 +28,7 @@ struct SaveManifest {
   bool has_lost_disk = false;  ///< a disk of its launch is gone
   bool is_withdrawn = false;   ///< it was removed, and no later save has taken its place
   bool has_known_origin = false;
+  bool is_closed = true;  ///< all writers have reported their files
 };
 
 [[nodiscard]] SaveManifest manifest_of(const Seed& seed, const Holdings& holdings);

@@ -67,7 +67,9 @@ Path nearest_directory(Path path) {
 }
 
 Path find_store(const Path& base, const std::string& pattern) {
-  const Path real = std::filesystem::weakly_canonical(base);
+  std::error_code error;
+  Path real = std::filesystem::weakly_canonical(base, error);
+  if (error) real = base;  // the listing reports that it cannot be read
   const std::string mount = mount_of(nearest_directory(real));
   std::vector<Path> homes;
   for (Path home = nearest_directory(real.parent_path()); mount_of(home) == mount;

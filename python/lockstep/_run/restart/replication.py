@@ -35,7 +35,7 @@ class Replication:
         self.next_round = self.paused_until = time.monotonic()
         self.seen_step = 0  # of this rank's last save before the last round
         # the field `replicated` of status.json
-        self.status: Json | None = None
+        self.status = dict[str, object](step=-1) if self.makes_rounds else None
         self.warn = functools.cache(survey.directory.note)  # each text once
         self._tell_disks()
 
@@ -102,5 +102,5 @@ class Replication:
         if result["name"]:
             path = shown(survey.path_of(result["name"])).encode(errors="replace").decode()
             self.status = dict(step=max(result["step"], self.saves.first_step), path=path)
-        elif survey.options.checkpoints:
+        else:
             self.status = dict(step=-1)

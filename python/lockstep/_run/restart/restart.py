@@ -64,7 +64,7 @@ class Restart(Observer):
                 raise
             directory.refuse(error)
         self.command = options.command + self.added
-        if offers.store and Path(offers.store).is_relative_to(self.place.base.resolve()):
+        if options.checkpoints and Path(offers.store).is_relative_to(self.place.base.resolve()):
             hide_stores()
         self.replication = Replication(self.survey, self.saves, offers.store, self._newest)
         if directory.rank == 0:

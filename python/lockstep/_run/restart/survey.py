@@ -73,7 +73,7 @@ class Survey:
         """Collective over the keepers. Reads the ledger, and opens the store if it needs one."""
         own, mirror = self.ledger_file, self.ledger.mirror
         path = find_store(self.place) if self.options.checkpoints else Path(f"{own}.store/0")
-        has_left_disk = self.disks.are_separate or path.is_dir()
+        has_left_disk = self.disks.are_separate or os.path.isdir(path)
         if has_left_disk:
             self._open_store(path)
         self.ledger = Ledger.read(own, path / LEDGER_FILE, self.ledger, continues)
