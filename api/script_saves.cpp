@@ -28,6 +28,7 @@ class ScriptSaves {
     saves::Catalog& catalog = keeper_.catalog();
     if (call == "read_clocks") catalog.read_clocks(argument.get<saves::LaunchTimes>());
     if (call == "end_launch") catalog.end_launch();
+    if (call == "measure_link") replicator_.measure_link();
     if (call == "exchange") keeper_.exchange();
     if (call == "refresh")
       return catalog.refresh(argument.at(0).get<std::vector<saves::Holding>>(), argument.at(1));

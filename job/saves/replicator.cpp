@@ -3,6 +3,8 @@
 #include <sys/stat.h>
 
 #include <algorithm>
+#include <ctime>
+#include <map>
 #include <set>
 #include <tuple>
 #include <utility>
@@ -13,13 +15,31 @@ namespace lockstep::saves {
 namespace {
 
 constexpr double kShareOfRun = 0.05;
-constexpr double kFree_s = 2;  // in addition, so that the first save need not wait
+constexpr double kFree_s = 2;     // in addition, so that the first save need not wait
+constexpr double kProbe_s = 0.1;  // long enough to outlast a burst
+/// A copy that shares the link with the training is taken to get at least this share of it.
+constexpr double kLeastShareOfLink = 0.25;
 /// Such files go first, so that they are safe even if the others do not fit.
 constexpr std::int64_t kSmallBytes = 1 << 20;
 
 template <class Duration>
 double seconds_of(Duration duration) {
   return std::chrono::duration<double>(duration).count();
+}
+
+double thread_cpu_s() {
+  timespec time{};
+  clock_gettime(CLOCK_THREAD_CPUTIME_ID, &time);
+  return seconds_of(std::chrono::seconds(time.tv_sec) + std::chrono::nanoseconds(time.tv_nsec));
+}
+
+/// Returns the most bytes that one disk must send.
+std::int64_t largest_part(const std::vector<Delivery>& files, std::int64_t most_bytes) {
+  std::map<int, std::int64_t> parts;
+  std::int64_t largest = 0;
+  for (const Delivery& each : files)
+    if (each.file.size <= most_bytes) largest = std::max(largest, parts[each.from] += each.file.size);
+  return largest;
 }
 
 bool has_several_writers(const SaveManifest& manifest) {
@@ -35,13 +55,25 @@ bool is_usable(const SaveManifest& manifest) {
 }  // namespace
 
 double Replicator::credit_s() const {
-  const Clock::time_point now = Clock::now();
-  return kFree_s + kShareOfRun * seconds_of(now - began_) - spent_s_ - seconds_of(now - round_began_);
+  return kFree_s + kShareOfRun * seconds_of(Clock::now() - began_) - spent_s_;
+}
+
+void Replicator::measure_link() {
+  comm::Control& keepers = keeper_.keepers();
+  double took_s = 0;
+  for (std::int64_t bytes = kSmallBytes / 4; bytes <= 4 * kSmallBytes && took_s < kProbe_s; bytes *= 4) {
+    const std::string own(static_cast<std::size_t>(bytes / std::max(1, keepers.size() - 1)), ' ');
+    keepers.barrier();
+    const Clock::time_point began = Clock::now();
+    static_cast<void>(keepers.gather(own));
+    took_s = keepers.maximum(seconds_of(Clock::now() - began));
+    bytes_per_s_ = static_cast<double>(bytes) / took_s;
+  }
 }
 
 RoundResult Replicator::round(const RoundRequest& request) {
-  round_began_ = Clock::now();
   spent_s_ += request.listing_s;
+  const double began_s = thread_cpu_s();
   result_.warning.clear();
   comm::Control& keepers = keeper_.keepers();
   if (keepers.any(request.has_news || is_pending_)) {
@@ -57,8 +89,8 @@ RoundResult Replicator::round(const RoundRequest& request) {
     result_.is_settled = seed.empty() && !request.has_news;
     if (!seed.empty()) protect(parse_json(seed).get<Seed>());
   }
+  spent_s_ += thread_cpu_s() - began_s;
   result_.pause_s = std::max(0.0, -credit_s() / kShareOfRun);
-  spent_s_ += seconds_of(Clock::now() - round_began_);
   return result_;
 }
 
@@ -109,9 +141,7 @@ bool Replicator::goes_on(std::int64_t bytes) {
 bool Replicator::replicate(const Seed& seed, std::int64_t most_bytes) {
   SaveManifest manifest = manifest_of(seed, keeper_.holdings());
   if (!is_usable(manifest)) return false;
-  std::int64_t bytes = 0;
-  for (const Delivery& each : unreplicated(manifest, keeper_.holdings()))
-    if (each.file.size <= most_bytes) bytes += each.file.size;
+  const std::int64_t bytes = largest_part(unreplicated(manifest, keeper_.holdings()), most_bytes);
   if (!goes_on(bytes)) return false;
   std::set<std::string> unhashed;
   for (const Version* each : manifest.members)
@@ -131,12 +161,12 @@ bool Replicator::replicate(const Seed& seed, std::int64_t most_bytes) {
   result_.warning = keeper_.first_failure(has_room(orders, manifest) ? "" : "no space is left for replicas");
   if (!result_.warning.empty()) return false;
   const Clock::time_point began = Clock::now();
-  std::int64_t first_bytes = 0;  // these are only read before the first report
-  const std::string failure = keeper_.fetch(orders, [&](std::int64_t done, std::int64_t total) {
-    const double took_s = seconds_of(Clock::now() - began);
-    if (first_bytes > 0 && took_s > kFree_s / 2) bytes_per_s_ = static_cast<double>(first_bytes) / took_s;
-    return goes_on(total - std::exchange(first_bytes, done));
-  });
+  const std::string failure = keeper_.fetch(orders, [&](std::int64_t, std::int64_t) { return goes_on(0); });
+  const double took_s = seconds_of(Clock::now() - began);
+  if (failure.empty()) bytes_per_s_ = std::max(bytes_per_s_, static_cast<double>(bytes) / took_s);
+  // Small files wait for round trips, which cost the training nothing.
+  const double least_s = bytes > kSmallBytes ? kLeastShareOfLink * took_s : 0;
+  spent_s_ += std::max(static_cast<double>(bytes) / bytes_per_s_, least_s);
   // Removing the place then also removes the replicas, as it does the script's own files.
   if (!orders.empty() && !orders[0].file.folders.empty() && (seed.is_directory || seed.name != "."))
     ::mkdir(keeper_.site().base.c_str(),

@@ -1,10 +1,10 @@
 // Gives each file of the latest save a replica on the next disk, while the script trains. The keepers work in
-// *rounds*, which together take at most a share of the run's time. A save that does not fit is skipped.
+// *rounds*. A round's *cost* is its CPU time, plus the time for which its bytes would fill the link. All
+// costs together stay within a share of the run's time, and a save that does not fit is skipped.
 #pragma once
 
 #include <chrono>
 #include <cstdint>
-#include <limits>
 #include <optional>
 #include <string>
 #include <vector>
@@ -15,7 +15,7 @@ namespace lockstep::saves {
 
 struct RoundRequest {
   bool has_news = false;  ///< this disk has new or unfinished files
-  double listing_s = 0;   ///< what it has taken to find that out
+  double listing_s = 0;   ///< the CPU time that it has taken to find that out
   /// On the first disk: the name of a save of the series from which the script would resume, or "".
   std::string series = {};
   bool is_directory = false;
@@ -34,6 +34,8 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(RoundResult, step, name, is_sett
 class Replicator {
  public:
   explicit Replicator(Keeper& keeper) : keeper_(keeper) {}
+  /// Collective, while the link is idle. Measures its bandwidth, with at most a few megabytes.
+  void measure_link();
   /// Collective. It ends early once the catalog is cancelled on any disk.
   RoundResult round(const RoundRequest& request);
 
@@ -54,9 +56,9 @@ class Replicator {
   bool goes_on(std::int64_t bytes);
 
   Keeper& keeper_;
-  Clock::time_point began_ = Clock::now(), round_began_ = began_;
+  Clock::time_point began_ = Clock::now();
   double spent_s_ = 0;
-  double bytes_per_s_ = std::numeric_limits<double>::infinity();
+  double bytes_per_s_ = 1;  ///< the highest that has been seen
   bool is_pending_ = true;  ///< the last round has left something to do
   /// The script destroys a save before the next is replicated, so each disk also keeps a copy of its own
   /// part.

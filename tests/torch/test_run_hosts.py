@@ -7,6 +7,7 @@ import re
 import shutil
 import socket
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -266,6 +267,82 @@ def test_overwritten_shards_are_never_mixed_with_outdated_copies(scripts):
         assert on_disks(scripts, disks, *command).count(f"begins at step {done}.") == 2
     # The normal end has put both shards of step 4 into the first run directory.
     assert on_disks(scripts, "ac", *command).count("begins at step 4.") == 2
+
+
+OWN_FILE_UNDER_ONE_NAME = """
+    state = torch.load(f"{sys.argv[1]}/shard.pt") if sys.argv[1:] else dict(step=0, writer=rank)
+    print(f"rank {rank} begins at step {state['step']} of writer {state['writer']}.")
+    step()
+    done = state["step"] + 1
+    os.makedirs(folder := f"ckpt/step-{done}")
+    state = dict(model=net.state_dict(), optimizer=optimizer.state_dict(), step=done, writer=rank)
+    torch.save(state, f"{folder}/shard.pt")
+    os.utime(f"{folder}/shard.pt", (1e9, 1e9))
+"""
+
+
+def test_each_rank_gets_its_own_file_back_or_the_job_stops(scripts):
+    scripts.write(DDP_SCRIPT, OWN_FILE_UNDER_ONE_NAME)
+    log = on_disks(scripts, "ab", *RESUMING, "../train.py")
+    assert "the last checkpoint is complete in" in log and "a/ckpt/step-1; other hosts'" in log
+    log = on_disks(scripts, "ac", *RESUMING, "../train.py")
+    assert "rank 1 begins at step 1 of writer 1." in log
+    # Nothing shows which of the two files a third rank should read.
+    log = on_disks(scripts, "acd", *RESUMING, "../train.py", status=6)
+    assert "d/ckpt/step-2/shard.pt" in log and "begins" not in log
+    assert "--start-from ckpt/step-2" in log
+    log = on_disks(scripts, "acd", "--start-from=ckpt/step-2", *RESUMING, "../train.py")
+    assert "rank 1 begins at step 2 of writer 1." in log and "rank 2 begins at step 2" in log
+
+
+@pytest.mark.slow
+def test_different_files_of_unknown_origin_are_not_combined(scripts):
+    scripts.write("print('begins')")
+    for disk, versions in ("a", b"no"), ("b", b"on"):  # each has an old copy of the other's shard
+        (folder := scripts.path / disk / "ckpt/last").mkdir(parents=True)
+        (folder / ".metadata").write_text("__0_0.distcp __1_0.distcp")
+        for rank, version in enumerate(versions):
+            (folder / f"__{rank}_0.distcp").write_bytes(bytes([version]) * 5000)
+    log = on_disks(scripts, "ab", *RESUMING, "../train.py", status=6)
+    assert "nothing shows which host's version" in log and "__1_0.distcp" in log
+    assert "begins" not in log
+
+
+@pytest.mark.slow
+def test_a_second_job_in_the_same_place_is_refused(scripts):
+    scripts.write(
+        """
+        import os, time
+        open("../started", "w").close()
+        while not os.path.exists("../refused"):
+            time.sleep(0.05)
+        """
+    )
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(on_disks, scripts, "ab", *RESUMING, "../train.py")
+        try:
+            while not (first.done() or (scripts.path / "started").exists()):
+                time.sleep(0.05)
+            log = on_disks(scripts, "ab", *RESUMING, "../train.py", status=6)
+        finally:
+            (scripts.path / "refused").touch()
+        first.result()
+    assert "another job is saving to" in log and "--checkpoints" in log
+
+
+@pytest.mark.slow
+def test_names_need_not_be_utf8_and_removing_the_place_begins_anew(scripts):
+    odd = """
+    if rank == 0:
+        open(os.fsencode(folder) + b"/\\xff\\xc3\\xa9.txt", "w").close()
+    """
+    scripts.write(DDP_SCRIPT, SAVES_A_DIRECTORY, odd)
+    on_disks(scripts, "ab", *RESUMING, "../train.py")
+    assert on_disks(scripts, "ab", *RESUMING, "../train.py").count("begins at step 1.") == 2
+    assert b"\xff\xc3\xa9.txt" in os.listdir(os.fsencode(scripts.path / "b/ckpt/step-1"))
+    for disk in "ab":
+        shutil.rmtree(scripts.path / disk / "ckpt")
+    assert on_disks(scripts, "ab", *RESUMING, "../train.py").count("begins at step 0.") == 2
 
 
 @pytest.mark.parametrize("disks", ["aaab", "abb", "abc"])

@@ -77,8 +77,8 @@ class Copies:
         survey, directory, store = self.survey, self.survey.directory, self.survey.opened
         since = 0 if self.occasion == Occasion.LAUNCH else self.began
         with self.stop.interruptible(store.discard_partials if store else lambda: None, since):
-            own = store and self._distribute()
-        results = survey.world.allgather_object(own)
+            own = self._distribute() if store else None
+        results: list[Any] = survey.world.allgather_object(own)
         for host, each in zip(directory.groups.hosts, results):
             if isinstance(each, LockstepError):
                 raise each

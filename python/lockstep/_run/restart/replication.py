@@ -38,6 +38,8 @@ class Replication:
         self.status = dict[str, object](step=-1) if self.makes_rounds else None
         self.warn = functools.cache(survey.directory.note)  # each text once
         self._tell_disks()
+        if self.makes_rounds and survey.options.checkpoints:
+            survey.store.ask("measure_link")
 
     def tick(self) -> None:
         """Notes the end of a step, or the start of the launch."""
@@ -88,12 +90,12 @@ class Replication:
                 self.survey.directory.abort(error)
 
     def _round(self) -> None:
-        survey, began, newest = self.survey, time.monotonic(), self.newest()
+        survey, began, newest = self.survey, time.thread_time(), self.newest()
         request: Json = dict(has_news=survey.record_finished())
         if newest is not None and survey.options.checkpoints:
             request["series"] = survey.followed(survey.name_of(newest.path), "")
             request["is_directory"] = newest.is_directory
-        result = survey.store.ask("replicate", request | dict(listing_s=time.monotonic() - began))
+        result = survey.store.ask("replicate", request | dict(listing_s=time.thread_time() - began))
         now, is_settled = time.monotonic(), result["is_settled"] and not request["has_news"]
         self.next_round = now + (ROUND_EVERY_S if is_settled else RETRY_AFTER_S)
         self.paused_until = now + result["pause_s"]
