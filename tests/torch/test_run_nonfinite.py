@@ -92,6 +92,14 @@ def test_a_restart_avoids_the_checkpoints_after_the_bad_step(scripts):
         assert "step-9.pt: it was saved after the weights had become NaN" in scripts.log
 
 
+def test_a_resumed_launch_counts_steps_from_the_start_of_the_training(scripts):
+    scripts.write(SAVING, "train(range(4, 8) if sys.argv[1:] else range(1, 4))", "sys.exit(75)")
+    assert "after 3 steps\n" in scripts.run(*RESUME, status=75)
+    assert "became NaN or Inf in step 6," in scripts.run(*RESUME, status=7)
+    assert "after 4 steps, at step 7 of the training\n" in scripts.log
+    assert scripts.read("summary.json")["nonfinite"]["step"] == 3
+
+
 def test_an_overwritten_checkpoint_is_not_resumed_in_silence_and_stop_protects_it(scripts):
     scripts.write(SAVING, "sys.argv[1:] or train(range(1, 10), 'out/last.pt')")
     scripts.run(*RESUME, status=7)

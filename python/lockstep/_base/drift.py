@@ -13,6 +13,8 @@ from typing import Any
 
 import torch
 
+from .messages import training_step
+
 ROUNDING = 1e-5  # relative distance that different processors or thread counts may cause in fp32
 CHUNK = 1 << 22  # elements; limits the temporary memory of a checksum
 ELEMENTS = 64  # this many elements of each parameter are sampled
@@ -95,4 +97,4 @@ def drift(own: torch.Tensor, other: torch.Tensor, tolerance: float) -> float:
 
 def drift_warning(step: int, finding: str, remedy: str) -> str:
     """Returns the warning about replicas that were found to differ before the update of `step`."""
-    return f"the replicas are drifting apart at step {step}: {finding}; {remedy}"
+    return f"the replicas are drifting apart at step {training_step(step)}: {finding}; {remedy}"

@@ -35,6 +35,13 @@ notes: list[str] = []
 recipe: dict[str, str] = {}
 # These are the results of the checks before step 1, which `lockstep check` prints.
 findings: list[dict[str, str]] = []
+earlier_steps = 0  # those of the training before this launch; `lockstep run` sets it on a resume
+
+
+def training_step(step: int) -> int:
+    """Returns the number that messages give to a step of this launch. It counts from the start of
+    the training."""
+    return earlier_steps + step
 
 
 def note(text: str) -> None:

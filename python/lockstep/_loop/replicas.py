@@ -18,7 +18,7 @@ from .._base.collectives import broadcast_from
 from .._base.drift import checksums, comparable, drift, drift_warning, next_check, tolerance_of
 from .._base.group import Group
 from .._base.job import job
-from .._base.messages import listing
+from .._base.messages import listing, training_step
 from .._base.nested import tensors_in
 from .broadcasts import copy_optimizer_state
 from .reducer import Reducer
@@ -248,7 +248,7 @@ class Replicas:
             f"{listing(distances)}"
         )
         if not _all_equal(self.group, self.rates, "the comparison of learning rates"):
-            reason = f"the learning rates differed after step {self.checked_steps}"
+            reason = f"the learning rates differed after step {training_step(self.checked_steps)}"
             return f"{effect}, because {reason}", SAME_INPUT
         if self._state_differs():
             return f"{effect}, and the optimizer state differs too", (

@@ -339,7 +339,7 @@ class Launcher:
         if divergence:
             status, code = "failed", divergence.status
         if reason and self.directory.has_terminal:
-            self.directory.print(f"stopped by {reason} after {self.steps.count} steps")
+            self.directory.print_stop(reason, self.steps.count)
         fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
         fields.update(self.communication.finish(stopped=bool(reason)))
         fields.update(self.settings.finish(), **self.traffic.summary())

@@ -35,6 +35,7 @@ from .._base.library import (
     call_private,
     library,
 )
+from .._base.messages import training_step
 from .._base.run_files import CONFIG_FILE, SCRIPT_FILE, SUMMARY_FILE, rank_log_name
 from . import patches
 from .disks import Disks
@@ -337,12 +338,18 @@ class RunDirectory:
     def _suspected_host(self) -> str:
         return self.groups.lost_host() if self.blamed_host is None else self.blamed_host
 
+    def print_stop(self, reason: str, steps: int) -> None:
+        """Prints that the job has stopped after this number of steps of the launch."""
+        step = training_step(steps)
+        position = f", at step {step} of the training" if step != steps else ""
+        self.print(f"stopped by {reason} after {steps} steps{position}")
+
     def abort_stopped(self, reason: str) -> NoReturn:
         """Ends the job at once with the exit code of a stop, so that it can be started again."""
         self.tell_reason(reason)
         if self._becomes_reporter():
             self.record(status="stopped", exit_code=STOPPED, reason=reason)
-            self.print(f"stopped by {reason} after {self.step} steps")
+            self.print_stop(reason, self.step)
             self.observers.on_abrupt_stop()
             self.observers.after_final_report()
             time.sleep(LET_OTHERS_CLEAN_UP_S)

@@ -13,7 +13,7 @@ import torch
 
 from .. import torch_private
 from ..drift import checksums, elements_of, real
-from ..messages import current_line
+from ..messages import current_line, training_step
 from .barrier import IDLE, OptionalBarrier
 from .checks import REPLACED, Checks, Findings, copying, would_spoil_edits
 from .links import Links
@@ -185,7 +185,7 @@ class Synchroniser:
             return False
         if self.is_local and (violation := self._violation(findings, reasons)):
             self.transition(Event.VIOLATION)
-            self.violation = f"after step {self.steps}, because {violation}"
+            self.violation = f"after step {training_step(self.steps)}, because {violation}"
             self.steps_in_period = 0
             self.warn(f"training continues as synchronous DDP {self.violation}; {STILL_POSSIBLE}")
             self._average(survey)

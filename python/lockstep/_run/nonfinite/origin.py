@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from ..._base.messages import training_step
 from ..supervision.positions import ranks_on_hosts
 from .observations import GRADIENT, LOSS, Findings
 
@@ -41,7 +42,8 @@ class Contribution(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """The fields of `nonfinite` in summary.json, and the report."""
+    """The fields of `nonfinite` in summary.json, and the report. Only the text counts steps from
+    the start of the training."""
 
     step: int
     ranks: list[int]  # where it began; empty if unknown
@@ -70,6 +72,10 @@ def _where(ranks: list[int], hosts: Sequence[str]) -> str:
     return "all ranks" if len(ranks) == len(hosts) > 1 else ranks_on_hosts(ranks, hosts)
 
 
+def _between(first: int, last: int) -> str:
+    return f"between steps {training_step(first)} and {training_step(last)}"
+
+
 def find(everyone: list[Contribution], hosts: Sequence[str]) -> Origin:
     """Returns where NaN or Inf began. At least one rank must have found bad weights."""
     bad_steps = {
@@ -96,8 +102,8 @@ def _from_suspects(
     last = {rank: each for rank, each in suspects if each.kind == kind}
     ranks = sorted(last)
     text = (
-        f"the weights became NaN or Inf in step {step}, which began in the {kind} of "
-        f"{_where(ranks, hosts)}{_batch(ranks[0], last[ranks[0]])}"
+        f"the weights became NaN or Inf in step {training_step(step)}, which began in the {kind} "
+        f"of {_where(ranks, hosts)}{_batch(ranks[0], last[ranks[0]])}"
     )
     hint = ALL_RANKS_HINT if len(ranks) == len(hosts) > 1 and kind == LOSS else HINTS[kind]
     # A bad loss may come from the previous update, unless the weights were checked after that.
@@ -116,24 +122,23 @@ def _without_suspect(
             "the script has probably loaded a checkpoint that holds such values; name an earlier "
             "one with --start-from"
         )
-        return Origin(
-            0, ranks, None, 1, f"the weights are NaN or Inf before step 1, in {share}", hint
-        )
+        text = f"the weights are NaN or Inf before step {training_step(1)}, in {share}"
+        return Origin(0, ranks, None, 1, text, hint)
     # If the next loss is the first that shows them, they were still finite one step earlier.
     shows_next = any(each.step == step + 1 for each in everyone[ranks[0]].suspects)
     if not shows_next and findings.finite_step < step - 1:
         first = max(findings.finite_step + 1, 1)
-        text = f"the weights became NaN or Inf between steps {first} and {step}, in {share}"
+        text = f"the weights became NaN or Inf {_between(first, step)}, in {share}"
         return Origin(step, [], None, first, text, ALL_RANKS_HINT)
     # An update is the same on all replicas, and its overflow would hardly spare all shards but one.
     if shows_next and len(ranks) == 1 < len(hosts) and not findings.on_gpu:
         text = (
-            f"the weights of only {_where(ranks, hosts)} became NaN or Inf between steps {step} "
-            f"and {step + 1}"
+            f"the weights of only {_where(ranks, hosts)} became NaN or Inf "
+            f"{_between(step, step + 1)}"
         )
         return Origin(step + 1, ranks, None, step, f"{text}, in {share}", ONE_REPLICA_HINT)
     text = (
-        f"the weights became NaN or Inf in the update of step {step}, in {share}, although its "
-        "loss was finite"
+        f"the weights became NaN or Inf in the update of step {training_step(step)}, in {share}, "
+        "although its loss was finite"
     )
     return Origin(step, [], None, step, text, ALL_RANKS_HINT)

@@ -11,6 +11,7 @@ from torch.optim import Optimizer
 
 from ..._base.group import Group
 from ..._base.library import DIVERGED, LockstepError
+from ..._base.messages import training_step
 from ..._base.user_code import is_script_thread
 from ..distributed.groups import Groups, sum_counts
 from ..observers import Observer, Observers
@@ -131,7 +132,8 @@ class Watch(Observer):
         elif not bad_ranks and self.origin is not None:
             self.origin = None
             self.observers.on_nonfinite_weights(0)
-            self.directory.note(f"the weights are finite again after step {self.directory.step}")
+            step = training_step(self.directory.step)
+            self.directory.note(f"the weights are finite again after step {step}")
             self.has_reported = False
         if (
             self.origin

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from torch.optim import Optimizer
 
-from ..._base import job
+from ..._base import job, messages
 from ..._base import stop as stop_requests
 from ..._base.library import CHECKPOINT, LockstepError
 from ..._base.swallowed import swallowed
@@ -83,7 +83,7 @@ class Restart(Observer):
         Raises LockstepError on all ranks if none can be chosen."""
         latest = offers.latest()
         offers.begin_launch(latest)
-        self.saves.first_step = max(latest.step, 0)
+        self.saves.first_step = messages.earlier_steps = max(latest.step, 0)
         for line in latest.lines:
             self.directory.note(line)
         if latest.name and self.options.on_restart:

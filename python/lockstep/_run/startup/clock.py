@@ -15,6 +15,7 @@ import time
 import torch
 
 from ..._base import lines
+from ..._base.messages import training_step
 from .disks import lookup_latency_s, mount_of
 from .early import Early
 
@@ -106,7 +107,7 @@ class Clock:
             f"launch {launch:.1f} s, imports {imports:.1f} s, data and setup {data:.1f} s, first "
             f"step {step:.1f} s"
         )
-        return f"step 1 ended after {self.last - self.began:.1f} s: {parts}"
+        return f"step {training_step(1)} ended after {self.last - self.began:.1f} s: {parts}"
 
     def slow_file_system(self) -> str:
         """Returns a log line if both the imports and PyTorch's file system are slow, or ""."""

@@ -19,7 +19,7 @@ from torch.optim import Optimizer
 
 from ..._base import job, torch_private
 from ..._base.drift import comparable, drift, drift_warning, fingerprints, next_check, tolerance_of
-from ..._base.messages import listing
+from ..._base.messages import listing, training_step
 from ..._base.search import parameters_in
 from ..._base.relaxed.registry import rules
 from ..._base.stepping import parameters_of
@@ -33,7 +33,7 @@ from .averaging import Averaging
 LONGEST_INTERVAL = 512  # steps
 KEPT_SAMPLES = 32  # bounds the memory of a rank whose first rank publishes none
 ALONE_AFTER = 4  # steps; a power of 2
-ALONE = "each of the {ranks} ranks trains alone: they made no collective call in steps 3 and 4"
+ALONE = "each of the {} ranks trains alone: they made no collective call in steps {} and {}"
 UNEQUAL_INPUT = (
     "unless that is intended, look for a learning rate, a checkpoint or a change to the weights "
     "that only some ranks get"
@@ -132,7 +132,8 @@ class Drift(Observer):
             return
         self.enabled = False
         if self.rank == 0:
-            problem = ALONE.format(ranks=len(self.groups.everyone))
+            last = training_step(ALONE_AFTER)
+            problem = ALONE.format(len(self.groups.everyone), last - 1, last)
             remedy = CALL_WRAPPER if self.models else ADD_WRAPPER
             self.averaging.report(f"{problem}; {remedy}", self._may_average())
 

@@ -6,6 +6,7 @@ import itertools
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
+from ..._base.messages import training_step
 from ..._base.run_files import rank_log_name
 
 MOST_LINES = 12
@@ -158,7 +159,8 @@ class Positions:
                 f"or in a call that holds the GIL; see {rank_log_name(min(self.silent))}"
             )
         for (_, state, step, line), ranks in sorted(alike.items()):
-            lines.append(f"  {ranks_on_hosts(ranks, self.hosts)}{state}, after step {step}, {line}")
+            who = ranks_on_hosts(ranks, self.hosts)
+            lines.append(f"  {who}{state}, after step {training_step(step)}, {line}")
         return "\n".join(
             lines[:MOST_LINES] + ([f"  ... see {records}"] if len(lines) > MOST_LINES else [])
         )
