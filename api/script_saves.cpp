@@ -44,7 +44,7 @@ class ScriptSaves {
   /// The supervisor reports a rank that does not answer.
   static constexpr double kNoDeadline_s = 365.0 * 24 * 3600;
 
-  static const saves::Site& opened(const saves::Site& site) {
+  static saves::Site opened(saves::Site site) {
     site.open();
     return site;
   }

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <ranges>
+#include <tuple>
 #include <utility>
 
 #include "core/json_text.h"
@@ -221,7 +222,7 @@ void Catalog::learn(const std::vector<Inventory>& disks) {
   for (SavedFile& file : known | std::views::values) inventory_.known.push_back(std::move(file));
   forget_old(inventory_.known, disks);
   forget_old(inventory_.removed, disks);
-  static_cast<void>(write());
+  std::ignore = write();
 }
 
 }  // namespace lockstep::saves

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <array>
 #include <ranges>
+#include <tuple>
 
 #include "core/error.h"
 #include "core/system/output.h"
@@ -90,7 +91,7 @@ void Catalog::publish(const std::vector<Arrival>& arrivals, const std::set<std::
   for (const auto& [folder, time_ns] : folder_times) set_time(folder, time_ns);
   for (Holding& each : inventory_.held | std::views::drop(first))
     each.changed_ns = inspect(each).value_or(each).changed_ns;
-  static_cast<void>(write());
+  std::ignore = write();
 } catch (const std::filesystem::filesystem_error& error) {
   throw Error(Fault::checkpoint, error.path1().string() + ": " + error.code().message(), "");
 }
@@ -125,12 +126,12 @@ void Catalog::remove(const std::set<std::string>& paths) {
   // Removing a second link to a file changes its status, but not its contents.
   for (Holding& each : inventory_.held)
     if (twins.contains(each.path)) each.changed_ns = inspect(each).value_or(each).changed_ns;
-  static_cast<void>(write());
+  std::ignore = write();
 }
 
 void Catalog::adopt(const std::set<std::string>& paths) {
   for (Holding& each : inventory_.held) each.is_copy = each.is_copy && !paths.contains(each.path);
-  static_cast<void>(write());
+  std::ignore = write();
 }
 
 }  // namespace lockstep::saves

@@ -108,7 +108,7 @@ void Site::open() const {
   std::error_code ignored;
   std::filesystem::create_directories(store.parent_path().parent_path(), ignored);
   if (::mkdir(store.parent_path().c_str(), 0700) == 0)
-    static_cast<void>(replace_file(store.parent_path() / ".gitignore", "*\n"));
+    ignored = replace_file(store.parent_path() / ".gitignore", "*\n");
   ::mkdir(store.c_str(), 0700);
   if (!lock_for_process(store / kLockName))
     throw Error(Fault::checkpoint,

@@ -210,7 +210,9 @@ class Overview {
 
   void add_replicated(const trainer::LiveStatus::Checkpoint& save) {
     if (save.step < 0) return add("Replicated", {{"nothing yet, so a lost host may lose all saves"}});
-    add("Replicated", {{fmt::format("a lost host would return the job to step {}", save.step)}, {save.path}});
+    add("Replicated",
+        {{fmt::format("a lost host would return the job to step {} of the training", save.step)},
+         {save.path}});
   }
 
   void add_job() {
