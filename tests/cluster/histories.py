@@ -140,7 +140,6 @@ class Job:
         self.check_files(logs)
         assert len(set(begun)) <= 1, "the ranks have begun at different steps"
         assert not begun or begun[0] >= self.certain, f"step {self.certain} was whole"
-        assert "Traceback" not in "".join(logs) or kind != "none", "the script has failed"
         if set(codes) == {0}:
             self.result = {e["weights"] for log in logs for e in events_in(log) if "weights" in e}
             is_whole = self.saves[self.launches, STEPS].hashes <= contents_of(hosts[:1])

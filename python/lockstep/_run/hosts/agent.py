@@ -198,7 +198,10 @@ class Agent:
         run = self._facts().get("run") or self.earlier.get("run")
         self._write_facts(run=run, ending=self.token if self._has_met() and not self.serves else "")
         os.environ[RELAUNCH] = str(restarts)
-        os.closerange(3, 4096)  # all but the standard streams, so that the store's port is free
+        # The store's port must be free afterwards, but its thread aborts if it loses a descriptor.
+        for descriptor in map(int, os.listdir("/proc/self/fd")):
+            with contextlib.suppress(OSError):
+                os.set_inheritable(descriptor, descriptor <= 2)
         os.execv(sys.executable, [sys.executable, *sys.argv])
 
     def _exit(self, code: int, is_regular: bool = False) -> NoReturn:
