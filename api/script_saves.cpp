@@ -19,22 +19,22 @@ using SavesProgress = void (*)(std::int64_t, std::int64_t);
 
 class ScriptSaves {
  public:
-  ScriptSaves(comm::World& keepers, const saves::Site& site, int rank)
+  ScriptSaves(comm::World& keepers, const trainer::saves::Site& site, int rank)
       : control_(keepers.transport(kNoDeadline_s)), keeper_(opened(site), rank, control_) {}
-  saves::Keeper& keeper() { return keeper_; }
+  trainer::saves::Keeper& keeper() { return keeper_; }
 
   /// Performs a call of store.py, and returns its result.
   SavesJson answer(const std::string& call, const SavesJson& argument, SavesProgress on_progress) {
-    saves::Catalog& catalog = keeper_.catalog();
-    if (call == "read_clocks") catalog.read_clocks(argument.get<saves::LaunchTimes>());
+    trainer::saves::Catalog& catalog = keeper_.catalog();
+    if (call == "read_clocks") catalog.read_clocks(argument.get<trainer::saves::LaunchTimes>());
     if (call == "end_launch") catalog.end_launch();
     if (call == "measure_link") replicator_.measure_link();
     if (call == "exchange") keeper_.exchange();
     if (call == "refresh")
-      return catalog.refresh(argument.at(0).get<std::vector<saves::Holding>>(), argument.at(1));
-    if (call == "manifest") return manifest(argument.get<saves::Seed>());
-    if (call == "hash") return hash(argument.get<saves::Seed>());
-    if (call == "replicate") return replicator_.round(argument.get<saves::RoundRequest>());
+      return catalog.refresh(argument.at(0).get<std::vector<trainer::saves::Holding>>(), argument.at(1));
+    if (call == "manifest") return manifest(argument.get<trainer::saves::Seed>());
+    if (call == "hash") return hash(argument.get<trainer::saves::Seed>());
+    if (call == "replicate") return replicator_.round(argument.get<trainer::saves::RoundRequest>());
     if (call == "find_wanted") return find_wanted(argument);
     if (call == "distribute") return distribute(argument.get<std::set<std::string>>(), on_progress);
     return {};
@@ -44,16 +44,16 @@ class ScriptSaves {
   /// The supervisor reports a rank that does not answer.
   static constexpr double kNoDeadline_s = 365.0 * 24 * 3600;
 
-  static saves::Site opened(saves::Site site) {
+  static trainer::saves::Site opened(trainer::saves::Site site) {
     site.open();
     return site;
   }
 
-  [[nodiscard]] SavesJson manifest(const saves::Seed& seed) const {
-    const saves::SaveManifest found = saves::manifest_of(seed, keeper_.holdings());
+  [[nodiscard]] SavesJson manifest(const trainer::saves::Seed& seed) const {
+    const trainer::saves::SaveManifest found = trainer::saves::manifest_of(seed, keeper_.holdings());
     if (found.anchor == nullptr) return {};
     SavesJson members = SavesJson::object();
-    for (const saves::Version* each : found.members)
+    for (const trainer::saves::Version* each : found.members)
       members[each->file.name] = {each->file.size, each->file.time_ns};
     return {{"launch", found.anchor->file.launch},
             {"step", found.anchor->file.moment.step},
@@ -64,17 +64,18 @@ class ScriptSaves {
   }
 
   /// Returns the hash of this disk's file that names the seed.
-  std::string hash(const saves::Seed& seed) {
+  std::string hash(const trainer::saves::Seed& seed) {
     keeper_.catalog().hash({seed.name});
-    for (const saves::Holding& each : keeper_.catalog().inventory().held)
+    for (const trainer::saves::Holding& each : keeper_.catalog().inventory().held)
       if (each.file.name == seed.name && each.root == seed.root) return each.file.hash;
     return "";
   }
 
   /// Returns the names that this disk needs, each with its target if it is a link.
   SavesJson find_wanted(const SavesJson& request) {
-    keeper_.site().given = saves::native_path(request.at("given"));
-    distribution_ = std::make_unique<saves::Distribution>(keeper_, request.get<saves::DistributionRequest>());
+    keeper_.site().given = trainer::saves::native_path(request.at("given"));
+    distribution_ = std::make_unique<trainer::saves::Distribution>(
+        keeper_, request.get<trainer::saves::DistributionRequest>());
     SavesJson links = SavesJson::object();
     for (const auto& [name, each] : distribution_->wanted()) links[name] = each.file.link;
     return links;
@@ -90,9 +91,9 @@ class ScriptSaves {
   }
 
   comm::Control control_;
-  saves::Keeper keeper_;
-  saves::Replicator replicator_{keeper_};
-  std::unique_ptr<saves::Distribution> distribution_;
+  trainer::saves::Keeper keeper_;
+  trainer::saves::Replicator replicator_{keeper_};
+  std::unique_ptr<trainer::saves::Distribution> distribution_;
 };
 
 const char* kept_reply(std::string text) {
@@ -107,7 +108,7 @@ const char* kept_reply(std::string text) {
 /// Calls find_store(). A returned text is valid until the thread's next call.
 extern "C" int lockstep_private_find_store(const char* base, const char* pattern, const char** store) {
   using namespace lockstep;
-  return api::guarded([&] { *store = api::kept_reply(saves::find_store(base, pattern)); });
+  return api::guarded([&] { *store = api::kept_reply(trainer::saves::find_store(base, pattern)); });
 }
 
 /// Collective over `keepers`. Opens this disk's store.
@@ -115,7 +116,8 @@ extern "C" int lockstep_private_open_saves(const lockstep_context* keepers, cons
                                            const char* base, int rank, lockstep::api::ScriptSaves** saves) {
   using namespace lockstep;
   return api::guarded([&] {
-    *saves = std::make_unique<api::ScriptSaves>(*keepers->world, saves::Site{store, base}, rank).release();
+    *saves = std::make_unique<api::ScriptSaves>(*keepers->world, trainer::saves::Site{store, base}, rank)
+                 .release();
   });
 }
 
@@ -145,12 +147,13 @@ extern "C" void lockstep_private_discard_partials(lockstep::api::ScriptSaves* sa
 
 /// Opens this rank's step clock. It stays open until the process ends.
 extern "C" int lockstep_private_open_clock(const char* store, std::int64_t launch, int rank,
-                                           lockstep::saves::ClockWriter** clock) {
+                                           lockstep::trainer::saves::ClockWriter** clock) {
   using namespace lockstep;
-  return api::guarded([&] { *clock = std::make_unique<saves::ClockWriter>(store, launch, rank).release(); });
+  return api::guarded(
+      [&] { *clock = std::make_unique<trainer::saves::ClockWriter>(store, launch, rank).release(); });
 }
 
-extern "C" void lockstep_private_tick(lockstep::saves::ClockWriter* clock, std::int64_t step,
+extern "C" void lockstep_private_tick(lockstep::trainer::saves::ClockWriter* clock, std::int64_t step,
                                       std::int64_t oldest) {
   clock->tick(step, oldest);
 }

@@ -12,7 +12,7 @@
 #include "core/system/output.h"
 #include "job/saves/content_hash.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 namespace {
 
 constexpr const char* kCatalogFile = "catalog.json";
@@ -225,4 +225,4 @@ void Catalog::learn(const std::vector<Inventory>& disks) {
   std::ignore = write();
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -14,7 +14,7 @@
 #include "job/saves/saved_file.h"
 #include "job/saves/step_clock.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 /// The launches in which this disk has taken part, each after the time at which it has begun.
 using LaunchTimes = std::vector<std::pair<std::int64_t, Launch>>;
@@ -79,4 +79,4 @@ class Catalog {
   std::atomic<bool> is_cancelled_ = false;
 };
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

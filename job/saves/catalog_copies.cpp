@@ -12,7 +12,7 @@
 #include "job/saves/catalog.h"
 #include "job/saves/content_hash.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 namespace {
 
 void set_time(const std::filesystem::path& path, std::int64_t time_ns) {
@@ -134,4 +134,4 @@ void Catalog::adopt(const std::set<std::string>& paths) {
   std::ignore = write();
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

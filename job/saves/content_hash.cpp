@@ -8,7 +8,7 @@
 
 #include "core/system/input_file.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 std::string content_hash(const std::filesystem::path& file, const std::atomic<bool>& is_cancelled) {
   constexpr std::streamsize kBlockBytes = 1 << 18;  // stays in the cache between the read and the hash
@@ -25,4 +25,4 @@ std::string content_hash(const std::filesystem::path& file, const std::atomic<bo
   return stream.eof() && !stream.bad() ? fmt::format("{}-{:016x}", size, crc) : "";
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -6,10 +6,10 @@
 #include <filesystem>
 #include <string>
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 /// Returns the hash of a file, or "" if it cannot be read or `is_cancelled` is set meanwhile.
 [[nodiscard]] std::string content_hash(const std::filesystem::path& file,
                                        const std::atomic<bool>& is_cancelled);
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -5,7 +5,7 @@
 #include <ranges>
 #include <set>
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 namespace {
 
 using Rivals = std::vector<const Version*>;  // the members with one name
@@ -82,4 +82,4 @@ std::vector<Delivery> unreplicated(const SaveManifest& manifest, const Holdings&
   return found;
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

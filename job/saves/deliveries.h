@@ -6,7 +6,7 @@
 
 #include "job/saves/save_manifest.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 /// A file that a disk should have.
 struct Delivery {
@@ -31,4 +31,4 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Deliveries, files, others, doubt
 /// Returns the members whose contents only one disk has, each with that disk.
 [[nodiscard]] std::vector<Delivery> unreplicated(const SaveManifest& manifest, const Holdings& holdings);
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -10,7 +10,7 @@
 
 #include "core/error.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 namespace {
 
 constexpr std::int64_t kFileBlockBytes = 4096;  // the least space that a file takes
@@ -194,4 +194,4 @@ std::vector<std::string> Distribution::run(const std::set<std::string>& foreign,
   return mirrored_;
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -11,7 +11,7 @@
 
 #include "job/saves/keeper.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 struct DistributionRequest {
   std::vector<Seed> newer = {};   ///< what a script that searches may find besides, the most important last
@@ -63,4 +63,4 @@ class Distribution {
   std::vector<std::string> mirrored_;
 };
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -4,7 +4,7 @@
 #include <ranges>
 #include <utility>
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 Holdings::Holdings(std::vector<Inventory> disks) : disks_(std::move(disks)) {
   for (const Inventory& disk : disks_) {
@@ -97,4 +97,4 @@ std::set<std::string> Holdings::expendable(int keeper) const {
   return paths;
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

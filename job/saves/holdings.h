@@ -12,7 +12,7 @@
 
 #include "job/saves/saved_file.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 struct Location {
   int keeper = 0;
@@ -63,4 +63,4 @@ class Holdings {
   std::map<std::pair<std::int64_t, int>, Closure> closures_;
 };
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -11,7 +11,7 @@
 #include "core/system/host_name.h"
 #include "job/files/file_broadcast.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 namespace {
 
 /// The sender, the hash and the size of a file, and how many equal ones this disk has ordered before.
@@ -108,7 +108,7 @@ std::string Keeper::transfer(const std::vector<Order>& orders, const std::vector
     ++position;
   }
   const std::vector<Inventory>& disks = holdings_->disks();
-  std::vector<trainer::FileCopy> copies;
+  std::vector<FileCopy> copies;
   std::int64_t total = 0;
   for (const auto& [wish, to] : receivers) {
     const auto& [sender, hash, size, number] = wish;
@@ -118,8 +118,8 @@ std::string Keeper::transfer(const std::vector<Order>& orders, const std::vector
     copies.push_back({static_cast<int>(from), to, {path, size}});
     total += size;
   }
-  return trainer::copy_files(copies, keepers_.collectives(),
-                             [&](std::int64_t done) { return on_progress(done, total); });
+  return copy_files(copies, keepers_.collectives(),
+                    [&](std::int64_t done) { return on_progress(done, total); });
 }
 
 std::string Keeper::fetch(const std::vector<Order>& orders, const FetchProgress& on_progress) {
@@ -136,4 +136,4 @@ std::string Keeper::fetch(const std::vector<Order>& orders, const FetchProgress&
   return failure;
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

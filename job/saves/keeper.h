@@ -12,7 +12,7 @@
 #include "job/saves/deliveries.h"
 #include "job/saves/store.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 /// A file that a disk asks for.
 struct Order {
@@ -63,4 +63,4 @@ class Keeper {
 /// Returns the root for the replicas of this writer's part of a save.
 [[nodiscard]] std::string shelf_for(const SavedFile& file, const SaveManifest& manifest);
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -11,7 +11,7 @@
 
 #include "core/json_text.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 namespace {
 
 constexpr double kShareOfRun = 0.05;
@@ -217,4 +217,4 @@ void Replicator::remove_older(const SaveManifest& manifest) {
   });
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

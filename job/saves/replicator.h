@@ -11,7 +11,7 @@
 
 #include "job/saves/keeper.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 struct RoundRequest {
   bool has_news = false;  ///< this disk has new or unfinished files
@@ -67,4 +67,4 @@ class Replicator {
   RoundResult result_;
 };
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -9,7 +9,7 @@
 #include <tuple>
 #include <utility>
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 namespace {
 
 using Versions = std::vector<const Version*>;
@@ -320,4 +320,4 @@ SaveManifest manifest_of(const Seed& seed, const Holdings& holdings) {
   return Assembly(seed, holdings, own, anchor_of(own, holdings)).run();
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

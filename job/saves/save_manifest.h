@@ -7,7 +7,7 @@
 
 #include "job/saves/holdings.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 /// The part of a save that one disk shows, by which the others are found.
 struct Seed {
@@ -36,4 +36,4 @@ struct SaveManifest {
 /// Returns whether a save is incomplete without this member.
 [[nodiscard]] bool is_required(const Version& member, const Seed& seed);
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

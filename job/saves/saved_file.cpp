@@ -3,7 +3,7 @@
 #include <cctype>
 #include <tuple>
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 bool SavedFile::is_same_write(const SavedFile& other) const {
   const bool may_be_equal = hash.empty() || other.hash.empty() || hash == other.hash;
@@ -50,4 +50,4 @@ bool is_within(const std::string& name, const std::string& directory) {
   return name.starts_with(directory) && (name.size() == directory.size() || name[directory.size()] == '/');
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -11,7 +11,7 @@
 
 #include <nlohmann/json.hpp>
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 inline constexpr std::int64_t kNoStep = -1;
 inline constexpr std::int64_t kEveryStep = std::numeric_limits<std::int64_t>::max();
@@ -116,4 +116,4 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Inventory, keeper, held, removed
 /// Returns whether a name is that of the directory, or below it.
 [[nodiscard]] bool is_within(const std::string& name, const std::string& directory);
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

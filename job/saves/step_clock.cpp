@@ -11,7 +11,7 @@
 
 #include "core/system/input_file.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 namespace {
 
 constexpr const char* kClockPrefix = "clock-";
@@ -101,4 +101,4 @@ void StepClocks::remove(const std::filesystem::path& store) {
   for (const auto& file : directory_entries(store, kClockPrefix)) std::filesystem::remove(file, ignored);
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -8,7 +8,7 @@
 
 #include "job/saves/saved_file.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 struct Tick {
   std::int64_t step = 0;    ///< has just ended; kEveryStep once the script has ended
@@ -50,4 +50,4 @@ class StepClocks {
   std::int64_t ended_ns_ = kEveryStep;
 };
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -18,7 +18,7 @@
 #include "core/system/output.h"
 #include "job/saves/saved_file.h"
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 namespace {
 
 using Path = std::filesystem::path;
@@ -145,4 +145,4 @@ void Site::discard_partials() const {
   }
 }
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves

@@ -5,7 +5,7 @@
 #include <filesystem>
 #include <string>
 
-namespace lockstep::saves {
+namespace lockstep::trainer::saves {
 
 inline constexpr const char* kShelfPrefix = "replicas-";
 
@@ -40,4 +40,4 @@ struct Site {
 /// Returns the path if it is a directory, or else the closest one above it that exists.
 [[nodiscard]] std::filesystem::path nearest_directory(std::filesystem::path path);
 
-}  // namespace lockstep::saves
+}  // namespace lockstep::trainer::saves
