@@ -190,9 +190,7 @@ class Offers:
                 path, lines = resume_path(finder, self.needs_path, warnings_about, choice)
                 offer.lines += lines
         except LockstepError as error:
-            # An optimizer's shard alone is no rival of the weights on another disk.
-            rivals = (e for e in choice.examples if not all(map(is_companion, e.candidate.files)))
-            offer.error, offer.doubts = error, [each.counters for each in rivals]
+            offer.error, offer.doubts = error, self._doubts(choice, finder.place)
         self._refuse_search(offer, choice)
         if path is not None:
             offer.name = offer.argument = self.survey.given_name
@@ -200,6 +198,14 @@ class Offers:
             if listed := self.own.get((root, offer.name)):
                 offer.seed = listed.seed
         return offer
+
+    def _doubts(self, choice: Choice, place: Place) -> list[dict[str, float]]:
+        """Returns the counters of the rejected candidates that rival another disk's checkpoint.
+        An optimizer's shard alone does not, nor a file that --checkpoints does not cover."""
+        rivals = [e for e in choice.examples if not all(map(is_companion, e.candidate.files))]
+        if self.options.checkpoints:
+            rivals = [each for each in rivals if place.covers(each.candidate.path)]
+        return [each.counters for each in rivals]
 
     def _refuse_search(self, offer: Offer, choice: Choice) -> None:
         """Gives the offer an error if the script searches for its checkpoint, and would find one
