@@ -244,8 +244,8 @@ class Offers:
         if manifest is None:
             return
         offer.launch, offer.members = Launch(**manifest["launch"]), list(manifest["members"])
-        offer.step = offer.step if manifest["step"] < 0 else manifest["step"]
-        offer.is_clocked = manifest["step"] >= 0
+        if manifest["step"] >= 0:
+            offer.step, offer.is_clocked = manifest["step"], True
         if survey.disks.are_separate and not candidate.is_directory:
             offer.model = chosen.model
             if self.needs_path and not offer.launch.run:
@@ -282,8 +282,8 @@ class Offers:
         own = [self._offer(root) for root in self._roots() if acts and root in used]
         offers: list[Offer] = sum(survey.world.allgather_object(own), [])
         # Where a disk has the original, its finder decides, because it may have the record.
-        judged = {(each.seed["name"], each.modified_ns) for each in self.saves}
-        copies = [e for e in offers if e.is_copy and e.name and (e.name, e.time_ns) not in judged]
+        placed = {(each.seed["name"], each.modified_ns) for each in self.saves}
+        copies = [e for e in offers if e.is_copy and e.name and (e.name, e.time_ns) not in placed]
         return [each for each in offers if not each.is_copy] + copies
 
     def latest(self) -> Offer:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import shutil
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -81,6 +82,8 @@ class Survey:
             self._open_store(path)
         if not os.path.isdir(self.ledger.mirror):
             self.ledger.mirror = mirror
+        while self.ledger.partials:  # the unfinished copies of a killed launch
+            shutil.rmtree(self.ledger.partials.pop(), ignore_errors=True)
 
     def _open_store(self, path: Path) -> None:
         keepers = self.directory.groups.connect(self.disks.keepers, NO_DEADLINE)
