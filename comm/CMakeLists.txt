@@ -22,6 +22,9 @@ lockstep_library(
           compress/rules.cpp
           compress/trial.cpp
           compress/auto/auto_choice.cpp compress/auto/level_comparison.cpp
+          compress/auto/job_choice.cpp
+          lanes/rounds.cpp
+          lanes/site_order.cpp
           failure/lifeline.cpp
           failure/mpi_alarm.cpp
           failure/mpi_heartbeat.cpp

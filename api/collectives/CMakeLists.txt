@@ -6,5 +6,6 @@ lockstep_sources(
           gradient_exchange.cpp
           launch_order.cpp
           script_codecs.cpp
+          script_lanes.cpp
           script_settings.cpp
   LINKS MPI::MPI_CXX nlohmann_json::nlohmann_json)

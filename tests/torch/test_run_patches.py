@@ -43,7 +43,7 @@ def test_all_patches_are_declared_and_those_that_measure_can_be_turned_off(scrip
     scripts.write(DDP_SCRIPT, OBSERVING)
     scripts.run(ranks=2)
     found, supervising, measuring = map(set, json.loads((scripts.path / "found").read_text()))
-    assert {"save", "signal", "backward", "train", "allreduce"} <= found <= supervising | measuring
+    assert {"save", "signal", "backward", "train", "wait"} <= found <= supervising | measuring
     assert "final_train_loss" in scripts.read("summary.json")
     scripts.run("--measure", "off", ranks=2)
     assert (

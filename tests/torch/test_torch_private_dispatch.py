@@ -48,19 +48,56 @@ def test_a_group_names_its_backend(world):
     assert private.backend_of(torch.device("cpu")) == "gloo"
 
 
-@pytest.mark.skipif(torch.__version__ < "2.4", reason="needs native functional collectives")
-def test_a_kernel_precedes_a_functional_collective_until_it_is_removed(world):
-    operators, groups = getattr(torch.ops, private_dispatch.FUNCTIONAL), []
+@pytest.mark.skipif(not private_dispatch.HAS_KERNELS, reason="needs kernels that pass a call on")
+def test_kernels_precede_a_collective_and_the_wait_for_a_functional_one(world):
+    operators, seen = {each.name: each for each in private_dispatch.collective_operators()}, []
+    assert {"allreduce_", "barrier", "send", "scatter_"} <= operators.keys()
+    functional, name = getattr(torch.ops, private_dispatch.FUNCTIONAL), world.group_name
+    chosen = operators["allreduce_"], private_dispatch.functional_wait()
+    for each in chosen:
+        private_dispatch.precede_operator(
+            each, lambda backend, _, name=each.name: (seen.append(name), backend())[1]
+        )
+    total = functional.wait_tensor(functional.all_reduce(torch.ones(1), "sum", name))
+    for each in chosen:
+        private_dispatch._library(each.namespace)._destroy()
+    private_dispatch._library.cache_clear()
+    assert total == 1 and seen == ["allreduce_", "wait_tensor"]
+    assert private_dispatch.functional_group(name) is world
 
-    def kernel(backend, tensor, reduction, name):
-        groups.append(private_dispatch.functional_group(name))
-        return backend()
 
-    library = private_dispatch.precede_functional_collectives({"all_reduce": kernel})
-    first = operators.wait_tensor(operators.all_reduce(torch.ones(1), "sum", world.group_name))
-    private_dispatch.remove_kernels(library)
-    second = operators.wait_tensor(operators.all_reduce(torch.ones(1), "sum", world.group_name))
-    assert groups == [world] and first == second == 1
+def test_only_a_group_from_the_default_store_is_a_subgroup_of_the_world(world):
+    c10d, timeout = dist.distributed_c10d, dist.default_pg_timeout
+    outside, _ = c10d._new_process_group_helper(
+        1, 0, [], "gloo", dist.HashStore(), group_name="outside", timeout=timeout
+    )
+    c10d._world.pg_group_ranks[outside] = {0: 0}
+    assert not private_dispatch.is_subgroup_of_world(outside)
+    assert all(map(private_dispatch.is_subgroup_of_world, [world, dist.new_group()]))
+
+
+def test_a_subclass_is_dropped_and_its_memory_kept():
+    class Image(torch.Tensor):
+        pass
+
+    image = torch.zeros(2, 3).t().as_subclass(Image)
+    plain = private_dispatch.without_subclass(image)
+    assert type(plain) is torch.Tensor and plain.stride() == (1, 3)
+    assert plain.data_ptr() == image.data_ptr()
+
+
+def test_the_innermost_dispatch_mode_is_found():
+    assert private_dispatch.innermost_mode() is None
+    with private.TorchDispatchMode() as mode:
+        assert private_dispatch.innermost_mode() is mode
+
+
+def test_a_profiler_event_has_its_name_and_shapes():
+    assert not private_dispatch.is_profiling()
+    with torch.profiler.profile(record_shapes=True) as profile:
+        assert private_dispatch.is_profiling()
+        private_dispatch.begin_profiler_event("gloo:test", [torch.ones(3)])()
+    assert [each.input_shapes for each in profile.events() if each.name == "gloo:test"] == [[[3]]]
 
 
 def test_timeout_of_a_group(world):

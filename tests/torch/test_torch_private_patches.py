@@ -4,7 +4,6 @@ import importlib
 
 import pytest
 import torch
-import torch.distributed as dist
 
 pytestmark = pytest.mark.basic
 
@@ -29,9 +28,6 @@ def test_every_declared_patch_names_an_attribute():
             importlib.import_module(name.rsplit(".", 2)[0])
         except ModuleNotFoundError:
             optional += (name,)
-    sharding = [name for name in patches.SHARDING_COLLECTIVES if hasattr(dist.ProcessGroup, name)]
-    assert len(sharding) >= 3  # under their old names or their new ones
-    optional += tuple(set(patches.SHARDING_COLLECTIVES) - set(sharding))
     assert all(
         patches.attribute(name)
         for name in patches.DECLARED

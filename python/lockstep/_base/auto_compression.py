@@ -7,13 +7,13 @@ import json
 import weakref
 from collections.abc import Callable, Generator, Iterator, Sequence
 from ctypes import byref, c_void_p
-from typing import Any
+from typing import Any, Protocol
 
 import torch
 from torch import Tensor
 
 from .audit.sampling import AllReduce
-from .group import HOST, Buffer, Group
+from .group import HOST, Buffer, Place
 from .abi import DTYPE_CODES
 from .library import ask_private
 from .step_clock import PROBE_TIMES, STEP_TIMES, Step, StepClock
@@ -27,6 +27,17 @@ ON_HOST: dict[str, Any] = {"dtype": torch.float32, "device": "cpu"}
 Costs = Callable[[], "list[dict[str, Any]]"]
 
 
+class Deciders(Protocol):
+    """The ranks that take a decision together. Group implements it."""
+
+    place: Place
+    delay: int  # the steps after which a started sum has almost always arrived
+    before_close: list[Callable[[], None]]
+
+    def prepare_for_thread(self) -> None: ...
+    def start_sum(self, buffer: Buffer) -> Callable[[], None]: ...
+
+
 class Choice:
     """The compressor of one exchange. It is constant unless the setting is `auto`.
 
@@ -34,7 +45,7 @@ class Choice:
     """
 
     def __init__(
-        self, setting: str, group: Group, probe: AllReduce, announce: Callable[[str], None]
+        self, setting: str, group: Deciders, probe: AllReduce, announce: Callable[[str], None]
     ) -> None:
         """Under `auto`, this is collective, and `group` is a connection of its own to all ranks of
         the model. On its first rank, `announce` gets a sentence on each change, once the new wait
@@ -48,6 +59,7 @@ class Choice:
         self.steps, self.due = 0, 1
         self.has_moved = False  # from its first level
         self.has_changed = self.has_probed = False
+        self.is_overruled = False  # since the decision in flight has begun
         self.note = ""  # not announced yet
         self.reply: dict[str, Any] = {"parts": 0}  # the latest, on the first rank
         self.decision: Iterator[None] = iter(())  # that which is in flight
@@ -75,7 +87,8 @@ class Choice:
         buffer = Buffer(values.data_ptr(), values.numel(), DTYPE_CODES[values.dtype], HOST)
         self.finish = self.group.start_sum(buffer)
         if self.is_settled or self.has_moved:
-            yield
+            for _ in range(self.group.delay if self.is_settled else 1):
+                yield
         self._finish_sum()
         return values
 
@@ -87,6 +100,7 @@ class Choice:
     def _decision(self, costs: Costs) -> Iterator[None]:
         """Collective. Gathers the times of all ranks, and applies the first rank's decision."""
         clock, (rank, ranks) = self.clock, self.group.place[:2]
+        self.is_overruled = False
         own = clock.read(waits=self.steps <= FIRST_STEPS)[:MOST_STEPS]
         # Each rank fills only its own table, so the sum gathers them. A table's first row is a
         # header, and each further row has the times of a step.
@@ -106,6 +120,9 @@ class Choice:
             name, *others = self._decide(list(zip(ended, times[:, 1:].unbind(1))), costs)
             decision = decision.new_tensor([LEVELS.index(name), *others, self.reply["parts"]])
         level, share, steps, is_steady, parts = (yield from self._sum(decision)).tolist()
+        if self.is_overruled:
+            self.due = self.steps + 1
+            return
         self.has_moved = self.has_moved or LEVELS[int(level)] != self.name
         if LEVELS[int(level)] != self.name or not self.parts:  # each change builds a new exchange
             self.name, self.parts = LEVELS[int(level)], int(parts)
@@ -141,6 +158,11 @@ class Choice:
         if reply["is_steady"]:
             self.flush()
         return reply["level"], reply["probe_share"], reply["steps"], reply["is_steady"]
+
+    def follow(self, name: str) -> None:
+        """Takes the level that another exchange has selected. All ranks call it at the same step."""
+        if name != self.name:
+            self.name, self.note, self.is_overruled = name, "", True
 
     def flush(self) -> None:
         """Announces the latest change with what is known about it."""

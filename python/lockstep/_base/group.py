@@ -49,6 +49,8 @@ class Group:
     """Ranks that communicate with each other: a lockstep_context and its lockstep_comm. One thread
     at a time."""
 
+    delay = 1  # see Deciders in auto_compression.py
+
     def __init__(self, place: Place, process: int) -> None:
         """Only `process` may communicate. It is 0 in a spawned worker."""
         self.place = place

@@ -29,6 +29,7 @@ CONTEXT_LOSS = re.compile(
 )
 OWN_FILES = os.path.dirname(os.path.dirname(__file__)) + "/"
 PYTHON_AND_LOCKSTEP = (sysconfig.get_path("stdlib") + "/", OWN_FILES, "<")
+WRAPPERS = "torch/_compile.py", "torch/_dynamo/eval_frame.py"  # they keep Lockstep's code uncompiled
 
 notes: list[str] = []
 # These entries appear in the start-up summary; see Workload::recipe() in trainer/run/workload.h.
@@ -95,7 +96,7 @@ def line_of(stack: traceback.StackSummary, home: str) -> str:
     called."""
     own = [each for each in stack if is_users_code(each.filename, home)]
     outside = [each for each in stack if not each.filename.startswith(PYTHON_AND_LOCKSTEP)]
-    outside = outside or list(stack)
+    outside = [each for each in outside if not each.filename.endswith(WRAPPERS)] or list(stack)
     frame = (own or outside)[-1]
     inner = outside[-1]
     text = f"{frame.filename}:{frame.lineno}: {frame.line}"

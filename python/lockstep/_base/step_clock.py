@@ -105,8 +105,11 @@ class StepClock:
     def waiting(self, device: torch.device) -> Iterator[None]:
         """Times a block in which the host, or a GPU's current stream, waits for the exchange."""
         began = self._mark() if self._start(device) else None
+        step_began = self.step.began
         yield
         if began is not None:
+            # Another thread may have begun the next step meanwhile.
+            began = began if self.step.began is step_began else self.step.began
             self.step.waits.append((began, self._mark()))
 
     def blocking(self, device: torch.device) -> contextlib.AbstractContextManager[None]:

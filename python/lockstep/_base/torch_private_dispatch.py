@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Sequence
 from datetime import timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
@@ -15,6 +15,8 @@ from .torch_private import TorchDispatchMode, compiled_wrapper_class, uncompiled
 FUNCTIONAL = "_c10d_functional"
 CAST = "_to_copy"
 UNSCALE = "_amp_foreach_non_finite_check_and_unscale_"  # that of GradScaler
+HAS_KERNELS = torch.__version__ >= "2.4"  # a kernel in Python can pass a call on
+Kernel = Callable[[Callable[[], Any], "tuple[Any, ...]"], Any]
 
 
 def plain_name(operator: Any) -> str:
@@ -39,6 +41,11 @@ def can_observe() -> bool:
     return hasattr(TorchDispatchMode, "ignore_compile_internals") or not compiled_wrapper_class()
 
 
+def innermost_mode() -> object:
+    """Returns the calling thread's innermost dispatch mode, or None."""
+    return torch.utils._python_dispatch._get_current_dispatch_mode()
+
+
 def functional_group(name: object) -> Any:
     """Returns the process group that the argument of a functional collective stands for."""
     if isinstance(name, torch.ScriptObject):
@@ -57,29 +64,80 @@ def group_timeout(group: Any, device: torch.device) -> timedelta:
     return timeout_of(group._get_backend(device))
 
 
-def precede_functional_collectives(kernels: Mapping[str, Callable[..., Any]]) -> Any:
-    """Passes each call of these operators to a kernel, whose first argument executes it. Returns
-    what remove_kernels() takes, or None before PyTorch 2.4."""
-    if torch.__version__ < "2.4":
-        return None
-    library: Any = torch.library.Library(FUNCTIONAL, "IMPL")
+class Operator(NamedTuple):
+    """An operator of the dispatcher."""
+
+    namespace: str
+    name: str
+    arguments: Sequence[str]  # their names
+    results: int  # how many it returns
+
+
+def _operator(namespace: str, name: str) -> Operator:
+    schema = getattr(getattr(torch.ops, namespace), name).default._schema
+    return Operator(namespace, name, [each.name for each in schema.arguments], len(schema.returns))
+
+
+def collective_operators() -> list[Operator]:
+    """Returns the operators in which all calls on a process group end."""
+    names = (each.partition("::") for each in torch._C._dispatch_get_all_op_names())
+    found = (_operator("c10d", name) for space, _, name in names if space == "c10d")
+    return [each for each in found if "process_group" in each.arguments]
+
+
+def functional_wait() -> Operator:
+    """Returns the operator that waits for a functional collective."""
+    return _operator(FUNCTIONAL, "wait_tensor")
+
+
+@functools.cache
+def _library(namespace: str) -> Any:
+    return torch.library.Library(namespace, "IMPL")
+
+
+def precede_operator(operator: Operator, kernel: Kernel) -> None:
+    """Passes each call of the operator to `kernel` for the rest of the process. Its first argument
+    executes the call, and the second has the call's arguments. Needs HAS_KERNELS."""
+    overload = getattr(getattr(torch.ops, operator.namespace), operator.name).default
+    redispatch = getattr(getattr(overload, "_handle", None), "redispatch_boxed", None)
+    redispatch = redispatch or overload.redispatch  # the same, with some microseconds of checks
     key = torch._C.DispatchKey.BackendSelect
 
-    def kernel_of(operator: Any, kernel: Callable[..., Any]) -> Callable[..., Any]:
-        def call(keys: Any, *arguments: Any, **keywords: Any) -> Any:
-            own = functools.partial(operator.redispatch, keys.remove(key), *arguments, **keywords)
-            return kernel(own, *arguments, **keywords)
+    def call(keys: Any, *arguments: Any, **keywords: Any) -> Any:
+        own = functools.partial(redispatch, keys.remove(key), *arguments, **keywords)
+        return kernel(own, arguments)
 
-        return uncompiled(call)
-
-    for name, kernel in kernels.items():
-        if operator := getattr(getattr(torch.ops, FUNCTIONAL), name, None):
-            library.impl(name, kernel_of(operator.default, kernel), key.name, with_keyset=True)
-    return library
+    _library(operator.namespace).impl(operator.name, uncompiled(call), key.name, with_keyset=True)
 
 
-def remove_kernels(library: Any) -> None:
-    library._destroy()
+def is_subgroup_of_world(group: Any) -> bool:
+    """Returns whether all members of a process group are ranks of the default group. A group with
+    other processes, such as inference servers, has met in another store."""
+    world = dist.distributed_c10d._world
+    if group not in world.pg_map or group not in world.pg_group_ranks:
+        return False
+    stores = [world.pg_map[each][1] for each in (group, dist.group.WORLD)]
+    own, default = (getattr(each, "_underlying_non_prefix_store", each) for each in stores)
+    return own is default and world.pg_group_ranks[group].get(dist.get_rank()) == group.rank()
+
+
+def without_subclass(tensor: torch.Tensor) -> torch.Tensor:
+    """Returns a tensor with the same memory, whose methods run no code of the script."""
+    if type(tensor) in (torch.Tensor, torch.nn.Parameter):
+        return tensor
+    with torch._C.DisableTorchFunction():
+        plain: torch.Tensor = torch.Tensor._make_subclass(torch.Tensor, tensor)
+    return plain
+
+
+def begin_profiler_event(name: str, tensors: Sequence[torch.Tensor]) -> Callable[[], None]:
+    """Begins an event of torch.profiler, and returns what ends it, on any thread."""
+    handle = torch.autograd._record_function_with_args_enter(name, *tensors)
+    return functools.partial(torch.autograd._record_function_with_args_exit, handle)
+
+
+def is_profiling() -> bool:
+    return torch.autograd._profiler_enabled()
 
 
 def is_computed(tensor: torch.Tensor) -> bool:

@@ -22,6 +22,7 @@ from .._base import compressor_classes, compressor_server, job, stop
 from .._base.library import COMMUNICATION, CONFIG, STOPPED, LockstepError
 from .._base.messages import as_error
 from .._base.relaxed.rule import Rule, resolve
+from .._base.torch_private_dispatch import HAS_KERNELS
 from .._base.user_code import is_script_thread
 from . import exits, patches, script
 from .calls.interception import Interception
@@ -74,6 +75,7 @@ class Launcher:
         self.ranks = groups.world.place.size
         self.observers = observers = Observers()
         self.directory = directory = RunDirectory(options, groups, observers)
+        groups.entrance.warn = lambda text: directory.print(f"warning: {text}")
         self.ended = threading.Event()  # is set once the script has ended on this rank
         self.all_ended = threading.Event()
         self.steps = Steps()
@@ -141,7 +143,7 @@ class Launcher:
     def end(self) -> int:
         """Collective, after the script. Waits for the other ranks, and returns the exit code."""
         self.ended.set()
-        self.interception.passes.observe(False)
+        self.interception.passes.stop_tracing()
         if self.relaxation is not None:
             self.guarded(self.relaxation.close)
         for thread in self.threads:
@@ -158,6 +160,11 @@ class Launcher:
         self.restart.install()
         served_by = backend.install(options, self.groups, self.communication.nodes())
         resolved = resolve(options.loop_settings, self.ranks, lambda: self.groups.hosts)
+        if resolved.rule is not None and not HAS_KERNELS:
+            self.communication.warn_once(
+                f"{options.rule_setting} is not applied, because it needs PyTorch 2.4"
+            )
+            resolved = resolved._replace(rule=None)
         self.install_communication(resolved.rule)
         self.steps.install(self.observers, self.after_step, self.on_complete_step)
         framework_steps.install(self.steps)
@@ -280,10 +287,15 @@ class Launcher:
         while True:
             replication = self.restart.replication
             flags = self.hangs.is_blocked, self.nonfinite.is_bad, *replication.flags()
-            counts = self.stop.exchange(self.ended.is_set(), *flags, *self.usage.flags())
-            ended, bad_ranks, wanting, forbidding, *saving = counts
+            twins = self.communication.twins
+            counts = self.stop.exchange(
+                self.ended.is_set(), *flags, twins.has_news, *self.usage.flags()
+            )
+            ended, bad_ranks, wanting, forbidding, wishing, *saving = counts
             if ended == self.ranks:
                 break
+            if wishing:
+                twins.meet(self.groups.control)
             replication.exchange(wanting, forbidding)
             self.hangs.some_ended = ended > 0
             self.log.exchange(self.groups.control)

@@ -50,36 +50,10 @@ FILE_FUNCTIONS = (
     *("builtins.open", "io.open", "_io.open", "io.open_code", "_io.open_code"),
 )
 READING_FUNCTIONS = "builtins.open", "io.open", "pathlib.Path.open", "torch.load"
-COLLECTIVES = (
-    "allreduce",
-    "broadcast",
-    "allgather",
-    "reduce",
-    "gather",
-    "barrier",
-    "monitored_barrier",
-)
-SHARDING_COLLECTIVES = (
-    *("all_gather_single", "reduce_scatter_single", "all_to_all_single"),
-    *("_allgather_base", "_reduce_scatter_base", "alltoall_base"),  # their names in older releases
-)
-REDUCE_SCATTERS = (
-    *("reduce_scatter", "reduce_scatter_single", "reduce_scatter_single_coalesced"),
-    *("_reduce_scatter_base", "reduce_scatter_tensor_coalesced"),
-)
-ALL_GATHERS = (
-    *("allgather", "all_gather_single", "all_gather_single_coalesced"),
-    *("_allgather_base", "allgather_into_tensor_coalesced"),
-)
-OTHER_TRANSFERS = (
-    *("allreduce", "allreduce_coalesced", "broadcast", "reduce", "gather", "send"),
-    *("alltoall", "all_to_all_single", "alltoall_base"),
-)
+DESTROY_GROUP = "torch.distributed.destroy_process_group"
 BROADCAST_BUFFERS = "torch.distributed._broadcast_coalesced"
-DDP_PASS = "torch.distributed.Reducer.prepare_for_backward"
 BATCH_START, BATCH_END = f"{GROUP}._start_coalescing", f"{GROUP}._end_coalescing"
 WAITS = "torch.distributed.Work.wait", "torch._C.Future.wait"
-BARRIER = f"{GROUP}.barrier"
 DEVICE_WAITS = "torch.cuda.synchronize", "torch.accelerator.synchronize"
 GPU_WAITS = (
     *(STREAM_WAIT, "torch.cuda.Event.synchronize"),
@@ -183,13 +157,13 @@ SUPERVISING = (
         (
             *(f"torch.nn.Module.{name}" for name in ("train", "state_dict", "__getstate__")),
             *(f"torch.nn.Module.{name}" for name in ("named_parameters", "_apply")),
-            "torch.distributed.destroy_process_group",
+            DESTROY_GROUP,
             DDP_JOINED,
         ),
         "Only with a synchronisation rule: averages the replicas before an evaluation or a save.",
     ),
     Patch(
-        (*(f"{GROUP}.{name}" for name in COLLECTIVES + SHARDING_COLLECTIVES), "time.sleep"),
+        ("time.sleep",),
         "Only with a synchronisation rule: lets a waiting rank take part in that average.",
     ),
     Patch(
@@ -207,23 +181,14 @@ SUPERVISING = (
         "Only with `auto`: times the waits of a GPU's compute stream.",
     ),
     Patch(
-        (
-            *(f"{GROUP}.{name}" for name in OTHER_TRANSFERS + REDUCE_SCATTERS + ALL_GATHERS),
-            *(BROADCAST_BUFFERS, DDP_PASS, "torch.autograd.backward"),
-        ),
-        "Counts the bytes of a step, compresses sums of gradients, and sends only the changes of "
-        "weights. Functional collectives get a kernel in Python for that. With `--measure off`, "
-        "only with such a setting.",
+        ("torch.autograd.backward",),
+        "Follows the gradients to the script's own sums. With `--measure off`, only with a "
+        "compressor or `collectives.lossless`.",
     ),
     Patch(
-        (*WAITS, BARRIER, *DEVICE_WAITS, BATCH_START, BATCH_END),
+        (*WAITS, *DEVICE_WAITS, BATCH_START, BATCH_END, DESTROY_GROUP),
         "Only with such a setting: times the waits for `auto`, completes the asynchronous calls "
-        "that Lockstep executes, and leaves batched calls alone.",
-    ),
-    Patch(
-        (f"{GROUP}.send", f"{GROUP}.recv", f"{GROUP}.recv_anysource"),
-        "Notices ranks that communicate without collectives, to avoid a false warning that they "
-        "do not communicate.",
+        "that Lockstep executes, leaves batched calls alone, and frees what a group has used.",
     ),
     Patch(
         ("torch.cuda.CUDAGraph.capture_end", "torch.cuda.CUDAGraph.replay"),
@@ -281,15 +246,10 @@ MEASURING = (
     Patch(
         (
             *WAITS,
-            *(f"{GROUP}.{name}" for name in COLLECTIVES + SHARDING_COLLECTIVES),
             BROADCAST_BUFFERS,
             "torch.distributed._register_comm_hook",
         ),
         "Times the waits for other ranks.",
-    ),
-    Patch(
-        tuple(f"{GROUP}.{name}" for name in SHARDING_COLLECTIVES),
-        "Only on GPUs: finds the collective that each GPU has reached, for the report of a hang.",
     ),
 )
 # With --measure off, only SUPERVISING is installed.
@@ -321,6 +281,17 @@ def _owner_of(name: str) -> Any:
 def attribute(name: str) -> Any:
     """Returns the current value of the attribute with this full name."""
     return getattr(_owner_of(name), name.rpartition(".")[2])
+
+
+def missing(*names: str) -> str:
+    """Returns the first of these attributes that does not exist, or "". A feature checks all of its
+    attributes before it replaces one."""
+    for name in names:
+        try:
+            attribute(name)
+        except (KeyError, AttributeError):
+            return name
+    return ""
 
 
 def install(name: str, decorate: Decorator) -> None:

@@ -172,8 +172,8 @@ def train(seed):
 
 
 if os.environ.get("ROUND_EVERYTHING"):
-    from lockstep._run.calls import sums
+    from lockstep._run.calls.survey import Segment, Survey
 
-    sums.Sums._declared = lambda _, key: [sums.Segment(i, 0, n) for i, n in enumerate(key.sizes)]
+    Survey._declared = lambda _, key: [Segment(i, 0, n) for i, n in enumerate(key.sizes)]
 torch.save([each for seed in range(first, first + count) for each in train(seed)], f"{name}.{rank}")
 dist.destroy_process_group()

@@ -74,6 +74,7 @@ class Levels:
         self.is_captured = self.has_explained = False
         self.overlaps = overlaps  # with a compressor too
         self.is_leading = True  # its level is the job's
+        self.ordered: CompressionPlan | None = None  # the job's plan, if `choice` is only a wish
 
     def resume(self, name: str, limits: Mapping[str, str]) -> None:
         """Continues `auto` from an earlier level."""
@@ -89,6 +90,8 @@ class Levels:
         """Returns the compressors that are in use now."""
         if self.choice.is_off:
             return self.setting.exact
+        if self.ordered is not None:
+            return self.ordered
         plan = self._plan_at(self.choice.name)
         return plan._replace(parts=self.choice.parts) if plan.label else plan
 
@@ -142,7 +145,8 @@ class Levels:
             return False
         before, evaluated = self.plan, self.audit.evaluated
         self._admit(parameters)
-        is_typical = not self.exact_steps and self.audit.is_typical
+        is_typical = self.audit.is_typical and before.name == self.choice.name
+        is_typical = is_typical and not self.exact_steps
         if counts:
             self.exact_steps = max(self.exact_steps - 1, 0)
         has_moved = self.choice.end_step(lambda: self._costs(parameters), is_typical)

@@ -1,6 +1,8 @@
-"""The collectives of a script, whoever calls them. interception.py is the way in.
+"""The collectives of a script, whoever calls them.
 
-ledger.py    counts the bytes of a step by kind
-sums.py      compresses all-reduces and reduce-scatters that are known to have gradients
-gathers.py   sends only the changes of all-gathers and broadcasts
+entry.py          receives each call from PyTorch's dispatcher, and shows it to the observers
+counting.py       is the observer that enters its bytes in the ledger
+interception.py   passes it to the channel of its group (channel.py), and to its lane (lane.py)
+sums.py           is the lane that compresses all-reduces and reduce-scatters of gradients
+gathers.py        is the lane that sends only the changes of all-gathers and broadcasts
 """

@@ -10,15 +10,15 @@ from __future__ import annotations
 
 import collections
 from collections.abc import Mapping, Sequence
-from ctypes import byref, c_int64, c_size_t, c_uint64, c_void_p
+from ctypes import c_size_t, c_uint64, c_void_p
 from dataclasses import dataclass
 from typing import Any
 
 import torch
 from torch import Tensor
 
-from ..._base.group import HOST, U8, Buffer, Group
 from ..._base.library import library
+from .links import Link
 
 BLOCK, SLACK = 256, 20480  # kDifferenceBlock and kDifferenceSlack
 SKETCH = 128  # the values by which a source recognises an earlier version
@@ -35,10 +35,6 @@ def new_bytes(size: int) -> Tensor:
 
 def _span(data: Tensor) -> tuple[c_void_p, c_size_t]:
     return c_void_p(data.data_ptr()), c_size_t(len(data))
-
-
-def _buffer(data: Tensor) -> Any:
-    return byref(Buffer(data.data_ptr(), len(data), U8, HOST))
 
 
 def checksum(data: Tensor) -> int:
@@ -81,9 +77,8 @@ class Copy:
 class Copies:
     """The copies of one rank. One thread at a time may use it."""
 
-    def __init__(self, group: Group, node: Group | None, hosts: Sequence[str]) -> None:
-        """`node` connects the members on this rank's node, if there are several."""
-        self.group, self.node, self.rank = group, node, group.place.rank
+    def __init__(self, link: Link, rank: int, hosts: Sequence[str]) -> None:
+        self.link, self.rank = link, rank
         nodes = collections.defaultdict(list)
         for rank, host in enumerate(hosts):
             nodes[host].append(rank)
@@ -163,9 +158,8 @@ class Copies:
         received = new_bytes(sum(expected) + SLACK)[: sum(expected)]
         if any(sizes):
             sent = torch.cat([payload] * len(keepers)) if len(keepers) > 1 else payload[:own]
-            counts = [own if each in keepers else 0 for each in ranks], expected
-            to, back = ((c_int64 * len(sizes))(*each) for each in counts)
-            self.group.call("alltoall", _buffer(sent), to, _buffer(received), back, b"changes")
+            counts = [own if each in keepers else 0 for each in ranks]
+            self.link.all_to_all(sent, counts, received, expected)
             self.sent += len(sent)
         return dict(enumerate(received.split(expected)))
 
@@ -190,7 +184,7 @@ class Copies:
         slot, total, payload = self._offer(data, width, event) if len(data) else (NO_SLOT, 0, data)
         offers = [0] * (3 * len(sizes))
         offers[3 * self.rank : 3 * self.rank + 3] = slot, total, len(payload)
-        offers = self.group.sum_integers(offers)
+        offers = self.link.sum_integers(offers)
         slots, totals, lengths = offers[::3], offers[1::3], offers[2::3]
         codes, results = self._deliver(payload, lengths), {self.rank: data}
         failures = [0] * len(sizes)
@@ -200,11 +194,10 @@ class Copies:
             failures[source] = (
                 lengths[source] < size and checksum(results[source]) != totals[source]
             )
-        failures = failures if lengths == list(sizes) else self.group.sum_integers(failures)
+        failures = failures if lengths == list(sizes) else self.link.sum_integers(failures)
         if any(failures):
             self._repair(results, [size if failed else 0 for size, failed in zip(sizes, failures)])
-        if self.node is not None:
-            self._share_within(self.node, results, sizes)
+        self._share_within_node(results, sizes)
         return results
 
     def _repair(self, results: Mapping[int, Tensor], sizes: Sequence[int]) -> None:
@@ -214,9 +207,10 @@ class Copies:
             if len(whole):
                 results[source].copy_(whole)
 
-    def _share_within(self, node: Group, results: dict[int, Tensor], sizes: Sequence[int]) -> None:
+    def _share_within_node(self, results: dict[int, Tensor], sizes: Sequence[int]) -> None:
         """Collective. Adds the results that the other ranks of the node hold."""
         for source in (each for each, size in enumerate(sizes) if size):
             holder = next(each for each in self.holders[source] if each in self.neighbours)
-            shared = results.setdefault(source, new_bytes(sizes[source]))
-            node.call("broadcast", _buffer(shared), self.neighbours.index(holder), b"changes")
+            if source not in results:
+                results[source] = new_bytes(sizes[source])
+            self.link.share_within_node(results[source], holder)

@@ -1,98 +1,45 @@
-"""Sees each collective of the script, counts it in the ledger, and offers it to its lane (lane.py).
+"""Passes each collective of the script to the channel of its group, and to its lane (lane.py).
 
-torch.distributed's functions all end in a method of ProcessGroup. Functional collectives, which
-compiled code and DTensors use, are operators, and DDP sends from C++.
+Which lane takes a call follows only from what all members share: the collective, and the size and
+the type of its tensors. The calling thread and the class or the layout of a tensor play no part.
 """
 
 from __future__ import annotations
 
 import contextlib
 import functools
-import threading
+import gc
+import sys
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import torch
-import torch.distributed as dist
-from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
 from ..._base import torch_private, torch_private_dispatch
-from ..._base.search import parameters_in
 from ..._base.stepping import is_capturing
-from ..._base.user_code import is_script_thread
 from .. import patches
 from ..compression.average import COMPRESSIBLE
 from ..distributed import ddp
-from ..distributed.context import CAN_COMPRESS_SUMS, Context
-from ..distributed.groups import precede_collective
-from ..distributed.worker import NAME as WORKER_NAME
+from ..distributed.context import CAN_SERVE_CALLS, Context
 from ..observers import Observer
-from . import functional
-from .call import (
-    ALL_GATHER,
-    ALL_REDUCE,
-    ALL_TO_ALL,
-    BROADCAST,
-    REDUCE_SCATTER,
-    SEND,
-    TO_ROOT,
-    Call,
-    tensors_in,
-)
+from . import lane as lanes
+from .call import ALL_GATHER, AVG, BROADCAST, MESSAGES, SUM, SUMS, Call
+from .channel import Channel
+from .counting import Counting
+from .entry import CallObserver
 from .gathers import Gathers
-from .lane import LARGE_BYTES, Lane, Marks
-from .ledger import BUFFERS, FIRST_STEPS, GRADIENTS, OTHER, WEIGHTS
-from .order import BACKEND, Order
+from .lane import Lane
+from .ledger import FIRST_STEPS, WEIGHTS
 from .passes import Passes
 from .sums import Sums
 
-# For each method: its collective, and the positions of the wholes and of the parts.
-METHODS = {
-    **dict.fromkeys(("allreduce", "allreduce_coalesced"), (ALL_REDUCE, 0, 0)),
-    **dict.fromkeys(patches.REDUCE_SCATTERS, (REDUCE_SCATTER, 1, 0)),
-    **dict.fromkeys(patches.ALL_GATHERS, (ALL_GATHER, 0, 1)),
-    **dict.fromkeys(("all_to_all_single", "alltoall_base", "alltoall"), (ALL_TO_ALL, 1, 0)),
-    "broadcast": (BROADCAST, 0, 0),
-    "reduce": (TO_ROOT, 0, 0),
-    "gather": (TO_ROOT, 1, 1),
-    "send": (SEND, 0, 0),
-}
-SUMS = ALL_REDUCE, REDUCE_SCATTER
-Backend = Callable[[], Any]  # executes a call as PyTorch would
-
-
-def _call_of(name: str, group: Any, arguments: tuple[Any, ...], options: Any) -> Call:
-    collective, whole, part = METHODS[name]
-    wholes = arguments[whole] if isinstance(arguments[whole], list) else [arguments[whole]]
-    call = Call(collective, group, wholes, tensors_in(arguments[part]))
-    call.averages = collective in SUMS and getattr(options, "reduceOp", None) == dist.ReduceOp.AVG
-    call.root, call.is_async = getattr(options, "rootRank", 0), getattr(options, "asyncOp", True)
-    return call
-
-
-def _is_ordinary(collective: str, options: Any) -> bool:
-    """Returns whether a lane can do what these options of a method ask for."""
-    if collective in SUMS:
-        reduction = getattr(options, "reduceOp", None)
-        linear = dist.ReduceOp.SUM, dist.ReduceOp.AVG
-        return reduction is not None and any(reduction == each for each in linear)
-    return collective == ALL_GATHER or (collective == BROADCAST and hasattr(options, "rootRank"))
-
-
-def _is_large_and_dense(tensors: list[Tensor]) -> bool:
-    is_dense = all(each.layout == torch.strided for each in tensors)
-    return is_dense and sum([each.nbytes for each in tensors]) >= LARGE_BYTES
-
-
-def _is_training_thread() -> bool:
-    """Returns whether this thread's calls have the same order among those of the training on all
-    ranks. That holds for autograd and for callbacks, but not for an asynchronous checkpoint."""
-    name = threading.current_thread().name
-    is_started_by_cpp = name.startswith("Dummy-")  # as autograd's threads are
-    return is_script_thread() or is_started_by_cpp or name == WORKER_NAME
+# The caller of a deferred sum on a GPU waits this long for it to be enqueued, so that NCCL's calls
+# keep the script's order. Only a rank that is far ahead of another one waits in vain.
+PATIENCE_S = 0.2
+END_S = 5  # for the thread of a destroyed group
 
 
 class Interception(Observer):
@@ -100,49 +47,53 @@ class Interception(Observer):
         self, context: Context, models: list[weakref.ref[DistributedDataParallel]]
     ) -> None:
         self.context, self.ledger, self.models = context, context.ledger, models
-        self.own = context.groups.own
-        self.marks, self.order = Marks(), Order()
+        self.groups = context.groups
+        self.channels: dict[Any, Channel] = {}  # by process group
         self.lanes: dict[tuple[Any, str, str], Lane | None] = {}  # by group, kind and device
         self.sums: list[Sums] = []
-        self.spanning: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
-        self.passes = Passes(self.marks, self.sums, self._end_step)
-        self.in_flight: set[tuple[Lane, torch.device]] = set()  # those of this step's Works
-        self.batching: set[Any] = set()  # the groups whose backend defers all calls
-        self.operators = functional.Operators(self)
-        self.compresses = self.has_lanes = self.has_nodes = self.is_installed = False
+        self.passes = Passes(self.sums, self._end_step, context.directory.print)
+        self.marks = self.passes.marks
+        self.in_flight: set[Lane] = set()  # those of this step's Works
+        self.compresses = self.is_installed = False
         self.on_step: Callable[[int], None] = lambda _: None  # if there is no optimizer
 
     def install(self) -> None:
-        """Wraps the calls, unless there is nothing to count or to serve."""
+        """Counts the calls, and serves them if a setting asks for that."""
         options, plan = self.context.options, self.context.options.compression
-        self.compresses = self.context.compresses and plan.suits_any_layout and CAN_COMPRESS_SUMS
-        self.has_lanes = self.compresses or bool(options.lossless)
-        if len(self.context.groups.everyone) == 1 or not (self.has_lanes or options.measures):
+        self.compresses = self.context.compresses and plan.suits_any_layout
+        serves = CAN_SERVE_CALLS and (self.compresses or bool(options.lossless))
+        if len(self.groups.everyone) == 1 or not (serves or options.measures):
             return
-        self.is_installed, self.has_nodes = True, len(set(self.context.nodes())) > 1
-        for name in METHODS:
-            with contextlib.suppress(AttributeError):  # releases differ in their names
-                patches.install(f"{patches.GROUP}.{name}", functools.partial(self._method, name))
-        patches.wrap(patches.BROADCAST_BUFFERS, self._broadcast_buffers, torch_private.uncompiled)
-        patches.precede(patches.DDP_PASS, self._count_ddp, torch_private.uncompiled)
+        self.is_installed = True
+        counting = Counting(self.context, self.marks, self.models)
+        self.groups.entrance.observe(CallObserver(counting.notice, "the bytes of a step"))
         patches.wrap("torch.autograd.backward", self.passes.backward, torch_private.uncompiled)
-        if self.has_lanes and (plan.levels or options.lossless == "auto"):
-            # These come first, because _complete_all() would do nothing inside a timed wait.
+        if serves:
+            self._install_server(times_waits=bool(plan.levels) or options.lossless == "auto")
+
+    def _install_server(self, times_waits: bool) -> None:
+        uncompiled = torch_private.uncompiled
+        self.groups.entrance.serve(self._serve)
+        patches.wrap(patches.DESTROY_GROUP, self._destroy, uncompiled)
+        patches.precede(patches.BATCH_START, functools.partial(self._batch, True), uncompiled)
+        patches.precede(patches.BATCH_END, functools.partial(self._batch, False), uncompiled)
+        for name in patches.WAITS:
+            patches.install(name, self._timed_method)
+        if times_waits:
+            # These come before _drain_all(), so that its waits are not timed twice.
             for name in patches.GPU_WAITS:
-                patches.wrap(name, self._time_wait, torch_private.uncompiled)
-        if self.has_lanes:
-            self.operators.register()
-            patches.precede(patches.BATCH_START, lambda group, *_: self.batching.add(group))
-            patches.precede(patches.BATCH_END, lambda group, *_: self.batching.discard(group))
-            for name in patches.WAITS:
-                patches.install(name, self._wait)
-            precede_collective(patches.BARRIER, lambda group, _: self._complete(group))
-            for name in patches.DEVICE_WAITS:
-                with contextlib.suppress(AttributeError):  # torch.accelerator is new in 2.6
-                    patches.precede(name, self._complete_all, torch_private.uncompiled)
+                patches.wrap(name, self._time_wait, uncompiled)
+            torch_private_dispatch.precede_operator(
+                torch_private_dispatch.functional_wait(), lambda wait, _: self._time_wait(wait)
+            )
+        for name in patches.DEVICE_WAITS:
+            patches.precede(name, self._drain_all, uncompiled)
+
+    def before_step(self, completed: int, optimizer: Optimizer) -> None:
+        self.passes.end_trace()
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
-        self.passes.has_optimizer = True
+        self.marks.has_optimizer = True
         if self.is_installed:
             self._end_step()
 
@@ -150,210 +101,158 @@ class Interception(Observer):
         """Ends a step in the ledger, and decides whether the next one is counted: all are if a
         setting has changed the traffic, and otherwise only the first ones and a few samples."""
         marks, context = self.marks, self.context
-        marks.steps, marks.events, marks.has_gradients = marks.steps + 1, marks.events + 1, False
-        self._note_compute_stream()
-        self.in_flight.clear()
-        self.order.keep(self.lanes.values())
-        is_changed = any(each.plan.label for each in context.averages)
-        is_changed = is_changed or any(each.is_on for each in context.gathers)
+        marks.steps, marks.events = marks.steps + 1, marks.events + 1
+        self._end_step_of_lanes()
+        is_changed = any(each.plan.label for each in list(context.averages))
+        is_changed = is_changed or any(each.is_on for each in list(context.gathers))
         # The bottleneck report reads the ledger at powers of two, so the steps before those count.
         is_sampled = marks.steps < FIRST_STEPS or (marks.steps + 1) & (marks.steps + 2) == 0
-        counts = context.directory.rank == 0 and not context.groups.own_loop
+        counts = context.directory.rank == 0 and not self.groups.own_loop
         self.ledger.end_step(counts and (is_changed or is_sampled))
         is_due = marks.steps >= FIRST_STEPS and marks.steps & (marks.steps - 1) == 0  # 16, 32, ...
         if is_due and is_changed and self.ledger.has_reported:  # its share may have been early
             context.report_ledger()
-        if not self.has_lanes:  # an operator in Python takes as long as a small collective
-            self.operators.register() if self.ledger.is_counting else self.operators.remove()
-        if not self.passes.has_optimizer:
+        if not marks.has_optimizer:
             self.on_step(marks.steps)
 
-    def _note_compute_stream(self) -> None:
-        """Takes the stream that is current at the end of a step for the one that computes."""
-        for _, device in self.in_flight:
-            if device.type == "cuda":
-                self.marks.stream = torch.cuda.current_stream(device)
+    def _end_step_of_lanes(self) -> None:
+        """Takes the stream that is current now for the one that computes. Unless a lane is on, a
+        channel forgets the backend's last Work, which holds its tensors."""
+        for lane in list(self.in_flight):
+            if lane.device.type == "cuda":
+                self.marks.stream = torch.cuda.current_stream(lane.device)
+        self.in_flight = set()
+        served = {each.channel for each in list(self.lanes.values()) if each and each.is_on}
+        for channel in set(self.channels.values()) - served:
+            channel.stop_ordering()
+        self.passes.begin_step()
 
-    def lane_of(self, group: Any, collective: str, wholes: Any) -> Lane | None:
+    def _serve(self, call: Call) -> Any:
+        """Collective. Returns the result of the call's operator."""
+        if call.collective in MESSAGES:
+            self._trace(call)
+            return call.backend()
+        if self.groups.is_own_traffic():
+            if (channel := self.channels.get(call.group)) is not None:
+                channel.drain()
+            return call.backend()
+        lane = self._lane_of(call)
+        note = None if lane is None else lane.notice(call)
+        self._trace(call)
+        if lane is None or note is None:
+            channel = self.channels.get(call.group)
+            if channel is None or channel.is_transparent:
+                return call.backend()
+            return channel.execute(call, None, blocks=False, patience_s=0)
+        self.in_flight.add(lane)
+        patience_s = PATIENCE_S if isinstance(lane, Sums) and call.device.type == "cuda" else 0
+        serve = functools.partial(lane.run, call, note)
+        return lane.channel.execute(call, serve, lane.blocks(call, note), patience_s, lane.waiting)
+
+    def _trace(self, call: Call) -> None:
+        if (trace := self.passes.trace) is not None and not self.groups.is_own_traffic():
+            trace.note_call(call)
+
+    def _lane_of(self, call: Call) -> Lane | None:
         """Counts a call in its lane and returns the lane. Returns None if no lane suits the call,
-        or if its lane is skipping calls until the one with the number `wakes`."""
-        tensors = tensors_in(wholes)
-        if not _is_large_and_dense(tensors) or group in self.batching:
+        or if its lane is skipping it."""
+        is_sum = call.collective in SUMS
+        if not (is_sum or call.collective in (ALL_GATHER, BROADCAST)) or not _is_large(call):
             return None
-        kind = collective if collective in SUMS else WEIGHTS
-        if (kind != WEIGHTS and tensors[0].dtype not in COMPRESSIBLE) or is_capturing():
+        if is_sum and not (call.tensors[0].dtype in COMPRESSIBLE and call.reduction in (SUM, AVG)):
             return None
-        if not _is_training_thread():
+        key = call.group, call.collective if is_sum else WEIGHTS, call.device.type
+        if key not in self.lanes and self.context.is_in_job(call.group):
+            self.lanes[key] = self._new_lane(call)
+        lane = self.lanes.get(key)
+        if lane is None or lane.channel.is_batching or is_capturing():
             return None
-        key = group, kind, tensors[0].device.type
-        if key not in self.lanes:
-            self._forget_destroyed_groups()
-            self.lanes[key] = self._new_lane(group, kind)
-        if (lane := self.lanes[key]) is not None:
-            lane.calls += 1
-        return lane if lane is not None and lane.calls >= lane.wakes else None
+        return lane if lane.count() else None
 
-    def _forget_destroyed_groups(self) -> None:
-        alive = torch_private.group_names()
-        self.lanes = {key: lane for key, lane in self.lanes.items() if key[0] in alive}
-        self.sums[:] = (each for each in self.sums if each.group in alive)
-        self.context.gathers[:] = (each for each in self.context.gathers if each.group in alive)
-
-    def _new_lane(self, group: Any, kind: str) -> Lane | None:
-        """Returns Gathers or Sums for a group, or None if the settings do not apply to it."""
-        context = self.context
-        if group not in torch_private.group_names() or group.size() == 1:
+    def _new_lane(self, call: Call) -> Lane | None:
+        """Returns Gathers or Sums for a call, or None if the settings do not apply to its group."""
+        context, group = self.context, call.group
+        if group.size() == 1:
             return None
-        if not context.groups.has_torch_ranks():
+        if call.collective not in SUMS:
+            is_wanted = context.options.lossless and context.spans_nodes(group)
+            return Gathers(context, self._channel(group), self.marks, call) if is_wanted else None
+        # DDP without our hook has the script's own, or the log has said why it stays exact.
+        models = (each for each in ddp.alive(self.models) if each.process_group is group)
+        if not self.compresses or any(each not in ddp.hooks for each in models):
             return None
-        if kind == WEIGHTS:
-            is_wanted = context.options.lossless and self._spans_nodes(group)
-            return Gathers(context, group, self.marks) if is_wanted else None
-        # A script's own DDP hook has chosen its own format, and sends from callbacks.
-        if not self.compresses or any(map(torch_private.ddp_comm_hooks, ddp.alive(self.models))):
-            return None
-        self.sums.append(Sums(context, group, self.marks, kind))
+        self.sums.append(Sums(context, self._channel(group), self.passes, call))
         return self.sums[-1]
 
-    def _spans_nodes(self, group: Any) -> bool:
-        if group not in self.spanning:
-            nodes = self.context.nodes()
-            ranks = dist.get_process_group_ranks(group)
-            self.spanning[group] = len({nodes[each] for each in ranks}) > 1
-        return self.spanning[group]
+    def _channel(self, group: Any) -> Channel:
+        return self.channels.setdefault(group, Channel(group, self.groups))
 
-    def _is_counted(self, group: Any) -> bool:
-        """Returns whether a group uses the job's slowest link, which is between nodes if it has
-        several."""
-        is_known = group in torch_private.group_names() and self.context.groups.has_torch_ranks()
-        is_local = is_known and self.has_nodes and not self._spans_nodes(group)
-        return bool(group.size() > 1 and not is_local)
+    def _batch(self, begins: bool, group: Any, *_: object) -> None:
+        """Precedes the start or the end of a batch, whose calls go to the backend together."""
+        if not self.groups.is_own_traffic() and self.context.is_in_job(group):
+            channel = self._channel(group)
+            channel.drain()
+            channel.follow()
+            channel.is_batching = begins
 
-    def kind_of(self, call: Call) -> str:
-        """Returns the kind of a call's bytes. Unless a lane has observed it, that follows from its
-        place in the step; nothing is rounded for that reason."""
-        tensors = (*call.tensors, *call.parts)
-        is_computed = any(map(torch_private_dispatch.is_computed, tensors))
-        if call.collective in (ALL_GATHER, BROADCAST):
-            return WEIGHTS if tensors[0].is_floating_point() and not is_computed else OTHER
-        is_sum = call.collective in (*SUMS, TO_ROOT) and tensors[0].is_floating_point()
-        follows_pass = self.marks.has_gradients or not self.passes.has_optimizer
-        is_other = is_computed or tensors[0].numel() == 1 or call.line in self.ledger.not_gradients
-        return GRADIENTS if is_sum and follows_pass and not is_other else OTHER
+    def _destroy(self, destroy: Callable[..., None], *arguments: Any, **keywords: Any) -> None:
+        """Destroys process groups, and frees what they have used. Other members may still need this
+        rank's deferred calls, unless it is failing."""
+        given = next(iter([*arguments, *keywords.values()]), None)
+        is_world = given is None or given is torch.distributed.group.WORLD
+        doomed = [each for each in list(self.channels.values()) if is_world or each.group is given]
+        if sys.exc_info()[0] in (None, SystemExit):
+            for channel in doomed:
+                channel.drain()
+        destroy(*arguments, **keywords)
+        has_had_rounds = self._forget_lanes()
+        for channel in doomed:
+            del self.channels[channel.group]
+            channel.end(0 if channel.is_busy else END_S)
+        if has_had_rounds and not is_world:
+            gc.collect()  # an exchange is in reference cycles, and would keep the group's threads
 
-    def run(self, call: Call, lane: Lane | None, backend: Backend, kind: str = "") -> Any:
-        """Collective. Returns the Work of the call, from its lane or else from `backend`."""
-        if self.ledger.is_counting and call.tensors and self._is_counted(call.group):
-            source = f"{call.collective} in {call.line}"
-            call.entry = self.ledger.add(kind or self.kind_of(call), source, call.exact_bytes)
-        work = None
-        if lane is not None:
-            with self.context.groups.own_traffic():
-                lane.enter(call)
-                if lane.is_on:
-                    self.order.enter(lane)
-                work = lane.serve(call) if lane.calls >= lane.wakes else None
-            self.in_flight.add((lane, call.device))
-            if work is not None and call.is_async:
-                self.order.note(call.group, lane, work)
-        if work is not None:
-            return work
-        if call.entry.source:
-            call.entry.counted += call.exact_bytes
-        if lane is None:
-            return self._run_backend(call, backend)
-        with lane.waiting(call.device), self.context.groups.own_traffic():
-            return self._run_backend(call, backend)
+    def _forget_lanes(self) -> bool:
+        """Closes the lanes of destroyed groups, and returns whether any had begun its rounds."""
+        alive = torch_private.group_names()
+        dropped = [self.lanes.pop(key) for key in list(self.lanes) if key[0] not in alive]
+        self.sums[:] = (each for each in self.sums if each.group in alive)
+        self.in_flight = {each for each in self.in_flight if each.group in alive}
+        begun = [each for each in dropped if each and each.choice and not each.channel.is_busy]
+        for lane in begun:
+            lane.close()
+        return bool(begun)
 
-    def _run_backend(self, call: Call, backend: Backend) -> Any:
-        """Executes a call after those of the group's lanes. A send is not ordered with them."""
-        if call.collective == SEND or call.group not in self.order.latest:
-            return backend()
-        self.order.follow(call.group)
-        work = backend()
-        is_on_stream = call.is_async and any(each.is_cuda for each in call.tensors)
-        if is_on_stream and call.group not in self.batching and not is_capturing():
-            self.order.note(call.group, BACKEND, work)
-        return work
-
-    @property
-    def is_watching(self) -> bool:
-        """Returns whether the current call may matter. Lockstep's own calls do not."""
-        is_wanted = self.has_lanes or self.ledger.is_counting
-        return is_wanted and not hasattr(self.own, "is_sending")
-
-    def _method(self, name: str, method: Callable[..., Any]) -> Any:
-        """Returns a replacement for this method of ProcessGroup, which passes calls to run()."""
-        collective, whole, part = METHODS[name]
-
-        @functools.wraps(method)
-        def intercepted(group: Any, /, *arguments: Any, **keywords: Any) -> Any:
-            # pybind11 requires a direct call for a subclass in Python.
-            is_ours = type(group) is dist.ProcessGroup and len(arguments) > max(whole, part)
-            if not (is_ours and self.is_watching):
-                return method(group, *arguments, **keywords)
-            options, lane = keywords.get("opts", arguments[-1]), None
-            if self.has_lanes and _is_ordinary(collective, options):
-                lane = self.lane_of(group, collective, arguments[whole])
-            if lane is None and not self.ledger.is_counting and group not in self.order.latest:
-                return method(group, *arguments, **keywords)
-            backend = functools.partial(method, group, *arguments, **keywords)
-            return self.run(_call_of(name, group, arguments, options), lane, backend)
-
-        return torch_private.as_override(intercepted)
-
-    def _complete(self, group: Any) -> None:
-        """Waits for a group's lanes, before a call that waits only for the backend's calls."""
-        if self.is_watching and _is_training_thread():
-            self.order.follow(group)
-
-    def _complete_all(self, *_: object, **__: object) -> None:
-        for group in list(self.order.latest):
-            self._complete(group)
-
-    def _broadcast_buffers(
-        self, broadcast: Any, group: Any, tensors: list[Tensor], size: int, src: int = 0
-    ) -> None:
-        """Replaces DDP's coalesced broadcast, which is in C++ and would otherwise go unseen."""
-        backend = functools.partial(broadcast, group, tensors, size, src)
-        if not (self.is_watching and isinstance(group, dist.ProcessGroup)):
-            return backend()  # type: ignore[no-any-return]
-        lane = self.lane_of(group, BROADCAST, tensors) if self.has_lanes else None
-        work = self.run(Call(BROADCAST, group, tensors, tensors, root=src), lane, backend, BUFFERS)
-        if work is not None:
-            work.wait()
-
-    def _count_ddp(self, reducer: object, *_: object) -> None:
-        """Counts the gradients that DDP will all-reduce without a hook."""
-        for model in ddp.alive(self.models) if self.ledger.is_counting else ():
-            has_hook = model in ddp.hooks or torch_private.ddp_comm_hooks(model)
-            if model.reducer is reducer and not has_hook and self._is_counted(model.process_group):
-                trained = [each for each in parameters_in(model).values() if each.requires_grad]
-                size = Call(ALL_REDUCE, model.process_group, trained, trained).exact_bytes
-                self.ledger.add(GRADIENTS, ddp.sources[model], size, size)
-
-    @contextlib.contextmanager
-    def waiting(self) -> Iterator[None]:
-        """Times a wait for the lanes that may have a call in flight. On a GPU, it counts only as
-        far as the compute stream stands still."""
-        with contextlib.ExitStack() as timers:
-            for lane, device in list(self.in_flight) if self.is_watching else ():
-                timers.enter_context(lane.waiting(device))
-            timers.enter_context(self.context.groups.own_traffic())
-            yield
+    def _drain_all(self, *_: object, **__: object) -> None:
+        """Precedes a wait for the device, which would miss the calls that are not enqueued yet."""
+        if not self.groups.is_own_traffic():
+            for channel in list(self.channels.values()):
+                if channel.stream is not None:
+                    self._time_wait(channel.drain)
 
     def _time_wait(self, wait: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
-        """Calls a function that waits, and times that for `auto`."""
-        if not (self.in_flight and _is_training_thread()):
+        """Calls a function that waits, and times that for the lanes that may have a call in flight.
+        On a GPU, it counts only as far as the compute stream stands still."""
+        if not self.in_flight or self.groups.is_own_traffic():
             return wait(*arguments, **keywords)
-        with self.waiting():
+        if not self.passes.awaited:
+            self.passes.end_trace()
+        with contextlib.ExitStack() as timers:
+            for lane in list(self.in_flight):
+                timers.enter_context(lane.waiting())
+            timers.enter_context(self.groups.own_traffic())  # a wait within a wait counts once
             return wait(*arguments, **keywords)
 
-    def _wait(self, wait: Callable[..., Any]) -> Any:
-        """Returns a replacement for the wait() of a Work or Future, which times it for `auto`."""
+    def _timed_method(self, wait: Callable[..., Any]) -> Any:
+        """Returns a replacement for the wait() of a Work or Future."""
 
         @functools.wraps(wait)
         def timed(*arguments: Any, **keywords: Any) -> Any:
             return self._time_wait(wait, *arguments, **keywords)
 
         return torch_private.as_override(timed)
+
+
+def _is_large(call: Call) -> bool:
+    is_dense = all(each.layout == torch.strided for each in call.tensors)
+    return is_dense and sum([each.nbytes for each in call.tensors]) >= lanes.LARGE_BYTES

@@ -15,7 +15,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 
 from .call import is_plain
 
-UNKNOWN, ZERO = -1, 0  # the other sources are the id() of a parameter
+UNKNOWN, ZERO = -1, 0  # the other sources stand for the gradient of a parameter
 MOST_ROWS = 1024  # a view with gaps is followed row by row
 
 

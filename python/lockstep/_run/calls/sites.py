@@ -1,27 +1,38 @@
-"""A *site* is a sum that recurs with the same line and sizes. Its *segments* are the parts that
-hold the gradient of one parameter, on all ranks and in all observed steps."""
+"""A *site* is a sum that recurs with the same callers and sizes. Its *segments* are the parts that
+hold the gradient of one parameter, on all ranks and in all observed steps.
+
+Each rank checks a later call by what its host knows: the callers, the place in the backward pass,
+and whether the tensor is the parameter's own gradient. A copy of the gradients needs more. On CPUs,
+witnesses compare values. That would wait for a GPU, so there the operators since the pass are traced.
+"""
 
 from __future__ import annotations
 
 import collections
 import itertools
-from collections.abc import Iterator, Mapping, Sequence
+import weakref
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 import torch
 from torch import Tensor
 
-from .call import Call
-from .provenance import Provenance, parameter_names
+from .call import Call, is_plain
+from .provenance import MAIN_GRAD, Provenance
 from .regions import Run
-from .witness import Witness
+from .witness import Testimony, Witness
 
 # A call is checked in all its segments at first, and then in so many, which take turns.
-WITNESSES = 8
+CHECKED_SEGMENTS = 8
+HOMES = MAIN_GRAD, "grad"  # the attributes of a parameter that hold its gradient
 
 
 class Key(NamedTuple):
+    """What tells one rank's sites apart."""
+
     line: str
+    callers: tuple[object, ...]  # the innermost ones
+    is_in_backward: bool
     sizes: tuple[int, ...]  # those of the call's parts
     dtype: torch.dtype
     ordinal: int  # among such calls since the backward pass began
@@ -35,7 +46,16 @@ class Segment(NamedTuple):
     stop: int
 
 
-Found = dict[Segment, tuple[Tensor, int]]  # the parameter and the offset of each first row
+class Origin(NamedTuple):
+    """Whose gradient the first row of a segment is."""
+
+    parameter: Tensor
+    offset: int  # in that gradient
+    home: str  # one of HOMES, if the call has that very memory, and else ""
+    is_summed: bool  # it has already been summed over other ranks
+
+
+Found = dict[Segment, Origin]
 
 
 def _starts(runs: Sequence[Run]) -> list[int]:
@@ -43,11 +63,19 @@ def _starts(runs: Sequence[Run]) -> list[int]:
     return list(itertools.accumulate((each.size for each in runs), initial=0))
 
 
+def _is_home(parameter: Tensor | None, attribute: str, tensor: Tensor) -> bool:
+    """Returns whether the tensor shares its memory with this attribute of the parameter."""
+    held = getattr(parameter, attribute, None)
+    if not (isinstance(held, Tensor) and is_plain(held)):
+        return False
+    return bool(held.untyped_storage().data_ptr() == tensor.untyped_storage().data_ptr())
+
+
 def gradients_in(call: Call, provenance: Provenance, least: int) -> Found:
     """Returns the segments of at least `least` values whose rows all hold a matrix's gradient."""
     found: Found = {}
     for index, part in enumerate(call.parts):
-        rows = [provenance.regions.read(each) for each in call.rows(index)]
+        rows, first_row = provenance.rows_of(call, index), call.rows(index)[0]
         starts = list(map(_starts, rows))
         if any(each[-1] != part.numel() for each in starts):
             continue
@@ -55,48 +83,93 @@ def gradients_in(call: Call, provenance: Provenance, least: int) -> Found:
         for start, stop in zip(cuts, cuts[1:]):  # no row changes its run between two cuts
             current = [at + 1 if own[at + 1] == start else at for at, own in zip(current, starts)]
             runs = [row[at] for row, at in zip(rows, current)]
-            owners = [provenance.matrices.get(each.source) for each in runs]
+            owners = [provenance.matrix_of(each.source, call.group) for each in runs]
             matrices = [each for each in owners if each is not None]
             if len(matrices) == len(rows) and (stop - start) * len(rows) >= least:
                 offset = runs[0].offset + start - starts[0][current[0]]
-                found[Segment(index, start, stop)] = matrices[0], offset
+                home = next((each for each in HOMES if _is_home(matrices[0], each, first_row)), "")
+                is_summed = runs[0].source in provenance.summed
+                found[Segment(index, start, stop)] = Origin(matrices[0], offset, home, is_summed)
     return found
 
 
-def named(
-    sites: Mapping[Key, Sequence[Segment]], found: Mapping[Key, Found]
-) -> Iterator[list[str]]:
-    """Yields the names of each site's segments: the parameter or the line, with #N if repeated."""
-    names, counts = parameter_names(), collections.Counter[str]()
-    for key, segments in sites.items():
-        own = []
-        for each in segments:
-            name = names.get(id(found[key][each][0]), key.line) if key in found else key.line
-            counts[name] += 1
-            own.append(name if counts[name] == 1 else f"{name}#{counts[name]}")
-        yield own
+class Check:
+    """How a rank checks one segment. It does not keep a deleted model alive."""
+
+    def __init__(self, segment: Segment, origin: Origin) -> None:
+        self.segment, self.home = segment, origin.home
+        self.parameter = weakref.ref(origin.parameter)
+        # A pass does not deliver the values of an earlier sum, or those that a layer has added to
+        # `main_grad` itself.
+        is_delivered = not origin.is_summed and getattr(origin.parameter, MAIN_GRAD, None) is None
+        size = segment.stop - segment.start
+        self.witness = Witness(origin.offset, size) if is_delivered else None
 
 
 class Site:
-    """The segments of a site by name, and their witnesses, unless the user has declared it."""
+    """The segments of a site by name. It has no checks if the user has declared it."""
 
-    def __init__(self, number: int, segments: dict[str, Segment], found: Found) -> None:
+    def __init__(self, number: int, segments: dict[str, Segment], found: Found, key: Key) -> None:
         self.number, self.segments = number, segments
-        self.witnesses = collections.deque(
-            (each, Witness(*found[each], each.stop - each.start))
-            for each in segments.values()
-            if each in found
-        )
-        self.active = list(self.witnesses)  # those that sample the passes before the next call
+        self.checks = collections.deque(Check(e, found[e]) for e in segments.values() if e in found)
+        self.active = list(self.checks)  # those of the next call
+        self.is_armed = False  # its witnesses have seen all passes since the previous call
+        self.is_copy = not all(each.home for each in self.checks)
+        # A hook of the backward pass gets nothing but gradients, so its callers are evidence enough.
+        has_witness = any(each.witness for each in self.checks)
+        self.needs_trace = self.is_copy and has_witness and not key.is_in_backward
+        self.has_been_traced = False
 
-    def confirms(self, call: Call) -> bool:
-        """Returns whether the call has the expected gradients. On a GPU, it waits for them."""
-        firsts = {index: call.rows(index)[0].view(-1) for index in range(len(call.parts))}
-        answers = [
-            witness.confirms(firsts[each.tensor][each.start : each.stop])
-            for each, witness in self.active
-        ]
-        is_confirmed = all(answers)
-        self.witnesses.rotate(-WITNESSES)
-        self.active = list(itertools.islice(self.witnesses, WITNESSES if is_confirmed else None))
+    def hooks(self, is_on_gpu: bool) -> Iterator[tuple[Tensor | None, Callable[[Tensor], None]]]:
+        """Yields the parameters and the hooks with which the witnesses sample a backward pass."""
+        if is_on_gpu and not self.needs_trace:
+            return
+        for each in self.active:
+            if each.witness is not None:
+                yield each.parameter(), each.witness.see
+
+    def parameters(self) -> list[Tensor]:
+        return [alive for each in self.checks if (alive := each.parameter()) is not None]
+
+    def confirms(self, call: Call, trace: Provenance | None) -> bool:
+        """Returns whether the call has the expected gradients. `trace` has seen the operators since
+        the backward pass. Without one, a site that needs it waits for the GPU."""
+        if not self.checks:
+            return self.is_armed
+        firsts = [call.rows(index)[0].view(-1) for index in range(len(call.parts))]
+        housed = (each for each in self.active if each.home)
+        is_confirmed = self.is_armed and all(
+            _is_home(each.parameter(), each.home, firsts[each.segment.tensor]) for each in housed
+        )
+        if is_confirmed and call.device.type != "cuda":
+            is_confirmed = self._values_fit(firsts)
+        elif is_confirmed and self.needs_trace:
+            is_confirmed = self._is_traced(call, firsts, trace)
+        self._take_turns(is_confirmed)
         return is_confirmed
+
+    def _values_fit(self, firsts: Sequence[Tensor]) -> bool:
+        """Returns whether no witness objects, and one at least has recognised a copy."""
+        heard = {
+            each.witness.testify(firsts[each.segment.tensor][each.segment.start : each.segment.stop])
+            for each in self.active
+            if each.witness is not None
+        }
+        is_unproven = self.is_copy and heard == {Testimony.SILENT}
+        return Testimony.DIFFERS not in heard and not is_unproven
+
+    def _is_traced(self, call: Call, firsts: Sequence[Tensor], trace: Provenance | None) -> bool:
+        if trace is not None and gradients_in(call, trace, 1).keys() >= {*self.segments.values()}:
+            self.has_been_traced = True
+            return True
+        fits = self._values_fit(firsts)
+        if fits and trace is not None and not self.has_been_traced:
+            self.needs_trace = False  # hooks have made this copy during the backward pass
+        return fits
+
+    def _take_turns(self, is_confirmed: bool) -> None:
+        for each in self.active:
+            if each.witness is not None:
+                each.witness.samples.clear()
+        self.checks.rotate(-CHECKED_SEGMENTS)
+        self.active = list(itertools.islice(self.checks, CHECKED_SEGMENTS if is_confirmed else None))

@@ -1,64 +1,101 @@
-"""Compresses the all-reduces or the reduce-scatters of a group, where they have gradients.
+"""The lane that compresses the all-reduces or the reduce-scatters of a group, where they have
+gradients.
 
 Once `auto` or the user has selected a compressor, the lane observes some rounds, and its members
-agree on the sites. Before each such call, they vote on whether it has the expected gradients. If
-one disagrees, the backend executes it. The formats, the audit and the controller are those of DDP.
-lane.py defines *rounds*, and sites.py *sites* and *segments*. A *gap* is the rest of a call.
+agree on the sites (survey.py). Each later call is sent as the site that they all expect, unless
+their ballots say otherwise (comm/lanes/site_order.h). The formats, the audit and the controller are
+those of DDP.
 """
 
 from __future__ import annotations
 
 import collections
-import contextlib
-import fnmatch
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+import itertools
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from ..._base import torch_private
+from ..._base.torch_private_dispatch import is_in_backward
 from ..compression.average import Average
-from ..compression.encoding import Padded
-from ..compression.pieces import PIECE_VALUES, pieces_of
-from ..compression.reduce_scatter import reduce_columns
 from ..distributed.context import Context
-from ..distributed.work import GpuWork, Work
+from ..isolation import Isolated, isolated
 from .call import REDUCE_SCATTER, Call
-from .lane import Lane, Marks
-from .ledger import NEGLIGIBLE
-from .provenance import Provenance
-from .sites import Found, Key, Segment, Site, gradients_in, named
+from .callers import callers, calling_line
+from .channel import Channel
+from .lane import Lane, Note
+from .passes import Passes
+from .protocol import NO_DOUBT, NO_SITE
+from .rounding import RoundedSum
+from .sites import Found, Key, Segment, Site, gradients_in
+from .survey import Agreement, Survey
 
 # Observation begins within the first of these rounds, and has to see accumulators being cleared.
 BLIND_ROUNDS, RECORDED_ROUNDS = 2, 2
 # It is repeated after this many rounds, or once so many in a row have had unexpected calls.
 OBSERVING_PERIOD, FIRST_PATIENCE = 1000, 8
 LAPSE_STEPS = 2  # without a call, after which an observation stops slowing every operator
-NO_SITE = -1
+CALLERS = 3  # tell the uses of a helper apart; the outer ones may change, as after a warm-up
+
+
+class Finding(NamedTuple):
+    """What one rank has found in a call."""
+
+    key: Key
+    gradients: Found  # during an observation
+    site: Site | None  # if this rank's checks confirm it
+
+
+class Inspector(Isolated):
+    """Examines the calls on the caller's thread. If it fails, this rank doubts all of them."""
+
+    subject = "which sums have gradients"
+
+    def __init__(self, passes: Passes, warn: Callable[[str], None]) -> None:
+        super().__init__(warn)
+        self.passes = passes
+        self.ordinals, self.counted_pass = collections.Counter[Any](), 0
+
+    def key_of(self, call: Call) -> Key:
+        """Returns the key of a call's site, and counts the call among the alike ones of a pass."""
+        if self.counted_pass != self.passes.marks.events:
+            self.ordinals, self.counted_pass = collections.Counter(), self.passes.marks.events
+        frames = tuple((e.f_code, e.f_lineno) for e in itertools.islice(callers(), CALLERS))
+        alike = calling_line(), frames, is_in_backward(), *_shape_of(call)
+        self.ordinals[alike] += 1
+        return Key(*alike, self.ordinals[alike])
+
+    @isolated
+    def gradients(self, call: Call, least: int) -> Found:
+        provenance = self.passes.provenance
+        return gradients_in(call, provenance, least) if provenance and _is_usable(call) else {}
+
+    @isolated
+    def confirms(self, site: Site, call: Call) -> bool:
+        return _is_usable(call) and site.confirms(call, self.passes.trace_for(site, call.device))
 
 
 class Sums(Lane):
-    def __init__(self, context: Context, group: Any, marks: Marks, collective: str) -> None:
-        super().__init__(context, group, marks)
-        self.collective = collective
+    def __init__(self, context: Context, channel: Channel, passes: Passes, first: Call) -> None:
+        super().__init__(context, channel, passes.marks, first)
+        self.collective = first.collective
+        self.inspector = Inspector(passes, context.directory.print)
         self.average: Average | None = None
-        self.provenance: Provenance | None = None  # passes.py sets it while it is active
+        self.survey: Survey | None = None  # during an observation
         self.observed = 0  # the number of this round in an observation, or 0
         self.next_observation = 0  # a round
         self.patience = FIRST_PATIENCE  # doubles each time
-        self.found: dict[Key, Found] = {}  # in all calls of the observation
         self.sites: dict[Key, Site] = {}
-        self.signatures: set[Any] = set()  # the sizes and types of the sites
-        self.shapes: dict[str, Tensor] = {}  # stand-ins for the segments, and for the rest
-        self.ordinals, self.passes = collections.Counter[Any](), 0
-        self.has_news = False  # this round has had an unknown call, or one that failed its check
-        self.usual_round = 0  # the last one without
+        self.rounded: list[Site] = []  # those with segments, by their numbers
+        self.shape_numbers: dict[Any, int] = {}  # of the sites, by _shape_of()
+        self.stand_ins: dict[str, Tensor] = {}  # for the segments
+        self.usual_round = 0  # the last one without a call that all members have doubted
+        self.has_news = False  # this round has had one
         self.values = self.site_values = 0  # in this round, and those of them that are in segments
         self.last = torch.empty(0)  # has the type and the device of the latest call
         self.last_step = 0
-        self.stream: Any = None
 
     @property
     def is_observing(self) -> bool:
@@ -67,21 +104,32 @@ class Sums(Lane):
 
     @property
     def is_on(self) -> bool:
-        return self.average is not None and bool(self.average.plan.label)
+        average = self.average
+        return average is not None and bool(average.plan.label)
 
     def begin(self) -> None:
         scatters = self.collective == REDUCE_SCATTER
-        self.average = Average(self.context, self.group, self, scatters=scatters)
+        self.average = Average(self.context, self.group, self, scatters=scatters, peers=self.members)
         self.average.levels.overlaps = False
         self.choice = self.average.choice
         self.choice.announce = self._announce
+
+    def close(self) -> None:
+        if self.average is not None:
+            self.context.retired_share = self.average.finish()
+        self._release()
+
+    def _release(self) -> None:
+        if self.average is not None:
+            self.average.release()
+        self.average = self.choice = None
 
     def _announce(self, selection: str) -> None:
         scope = f" (for the {self.collective}s)" if len(self.context.averages) > 1 else ""
         self.context.directory.print(selection + scope)
 
-    def _shape(self, values: int, dtype: torch.dtype) -> Tensor:
-        """Returns a stand-in for a matrix of this many values, which has memory for only one."""
+    def _stand_in(self, values: int, dtype: torch.dtype) -> Tensor:
+        """Returns a matrix of this many values, which has memory for only one."""
         return self.last.new_empty(1, dtype=dtype).expand(1, values)
 
     def end_round(self) -> int:
@@ -89,261 +137,172 @@ class Sums(Lane):
         and creates the exchange once the sites are agreed. Returns the rounds to skip."""
         average = self.average
         assert average is not None
-        # Until they are observed, all values may be gradients. With accumulation, a round sends
-        # each segment several times, so the rest is scaled to keep its share.
-        known = sum(each.numel() for each in self.shapes.values())
-        repeats = max(self.site_values / known, 1) if known else 1
-        rest = self._shape(max(round(self.values / repeats) - known, 0), self.last.dtype)
-        average.levels.is_leading = average is self.context.leading_average()
-        average.end_step({**self.shapes, "other values": rest[0] if known else rest}, {})
+        self._end_step_of(average)
         self.usual_round = self.usual_round if self.has_news else self.rounds
         self.has_news, self.values, self.site_values = False, 0, 0
-        if not average.levels.plan.label:
-            self.observed = 0
-            return self.idle_rounds()
-        if self.observed == BLIND_ROUNDS + RECORDED_ROUNDS:
-            self._agree(average)
-            if not self.sites:
-                return self._give_up(average)
-        elif self.observed or self._is_observation_due(average):
+        if not average.intended.label:
+            self.observed, self.survey = 0, None
+            return 0 if average.twin else self.rounds_to_skip()
+        if self.survey is not None and self.observed == BLIND_ROUNDS + RECORDED_ROUNDS:
+            self._adopt(self.survey.agree(self.members), average)
+            if not self.rounded:
+                self._release()
+                self.next_observation = 0
+                return OBSERVING_PERIOD
+        elif self.observed or self._is_observation_due():
+            self.survey = self.survey or Survey(self.context, self.collective)
             self.observed += 1
-            self.found = {} if self.observed == 1 else self.found
-        if self.sites and average.plan.label and average.exchange is None:
+        if self.rounded and average.plan.label and average.exchange is None:
             self._create(average)
         return 0
 
-    def _is_observation_due(self, average: Average) -> bool:
-        """Collective. Returns whether to observe again: at `next_observation`, or sooner if any
-        member has had unexpected calls for `patience` rounds in a row."""
-        if self.rounds < self.next_observation and self.rounds % self.patience == 0:
-            if any(average.group.sum_integers([self.rounds - self.usual_round >= self.patience])):
-                self.next_observation, self.patience = 0, 2 * self.patience
+    def _end_step_of(self, average: Average) -> None:
+        """Collective. Until they are observed, all values may be gradients. With accumulation, a
+        round sends each segment several times, so the rest is scaled to keep its share."""
+        known = sum(each.numel() for each in self.stand_ins.values())
+        repeats = max(self.site_values / known, 1) if known else 1
+        rest = self._stand_in(max(round(self.values / repeats) - known, 0), self.last.dtype)
+        average.levels.is_leading = average is self.context.leading_average()
+        average.end_step({**self.stand_ins, "other values": rest[0] if known else rest}, {})
+
+    def _is_observation_due(self) -> bool:
+        """Returns whether to observe again: at `next_observation`, or sooner after unexpected calls
+        in `patience` rounds in a row."""
+        if self.rounds - self.usual_round >= self.patience:
+            self.next_observation, self.patience = 0, 2 * self.patience
         return self.rounds >= self.next_observation
 
-    def _agree(self, average: Average) -> None:
-        """Collective. Ends an observation, and keeps the segments that all members have found."""
-        self.observed, self.usual_round = 0, self.rounds
+    def _adopt(self, agreement: Agreement, average: Average) -> None:
+        """Ends an observation, and expects the agreed sites from the next call on."""
+        self.observed, self.survey, self.usual_round = 0, None, self.rounds
         self.next_observation = self.rounds + OBSERVING_PERIOD
-        common = self._common_segments(average)
-        traced = {key: each for key, each in self.found.items() if not self._declared(key)}
-        names = average.group.broadcast_object(list(named(common, traced)))
-        earlier = [each.segments for each in self.sites.values()]
-        self.sites = {
-            key: Site(number, dict(zip(names[number], segments)), traced.get(key, {}))
-            for number, (key, segments) in enumerate(common.items())
-        }
-        self.found = {key: {} for key in self.found}  # it would keep a deleted model alive
-        self.signatures = {(key.sizes, key.dtype) for key in self.sites}
-        rows = len(self.members) if average.scatters else 1
-        self.shapes = {
-            name: self._shape(rows * (each.stop - each.start), key.dtype)
+        earlier = [each.segments for each in self.rounded]
+        self.sites = agreement.sites
+        self.rounded = [each for each in self.sites.values() if each.segments]
+        shapes = dict.fromkeys((key.sizes, key.dtype) for key in agreement.calls)
+        self.shape_numbers = {shape: number for number, shape in enumerate(shapes)}
+        self.protocol.agree(
+            [(self.shape_numbers[e.sizes, e.dtype], self.sites[e].number) for e in agreement.calls]
+        )
+        rows = len(self.ranks) if average.scatters else 1
+        self.stand_ins = {
+            name: self._stand_in(rows * (each.stop - each.start), key.dtype)
             for key, site in self.sites.items()
             for name, each in site.segments.items()
         }
-        if earlier != [each.segments for each in self.sites.values()]:
+        if earlier != [each.segments for each in self.rounded]:
             average.drop_exchange()
-
-    def _common_segments(self, average: Average) -> dict[Key, list[Segment]]:
-        """Collective. Returns the calls in which all members have found the same gradients."""
-        own = {key: set(self._declared(key) or found) for key, found in self.found.items()}
-        first, *others = average.group.allgather_object(own)
-        common = {
-            key: sorted(first[key].intersection(*(e.get(key, ()) for e in others))) for key in first
-        }
-        self._explain([key for key in common if not common[key]], any(common.values()))
-        return {key: segments for key, segments in common.items() if segments}
-
-    def _declared(self, key: Key) -> list[Segment]:
-        """Returns the segments of a line that collectives.gradients names, or none."""
-        lines = self.context.options.gradient_lines
-        matches = {each for each in lines if fnmatch.fnmatchcase(key.line, each)}
-        self.context.used_lines |= matches
-        return [Segment(i, 0, size) for i, size in enumerate(key.sizes) if matches and size]
-
-    def _explain(self, exact: list[Key], has_gradients: bool) -> None:
-        """Names the line that sends most of what stays exact, if that matters."""
-        sizes: collections.Counter[str] = collections.Counter()
-        for key in exact:
-            sizes[key.line] += sum(key.sizes)
-        with_gradients = {key.line for key, found in self.found.items() if found}
-        self.context.ledger.not_gradients |= sizes.keys() - with_gradients
-        for line, size in sizes.most_common(1):
-            text = (
-                f"the {self.collective} in {line}, whose values Lockstep cannot trace to the "
-                "gradients of parameters. If they are gradients, "
-                f"--set collectives.gradients={line}"
-            )
-            if not has_gradients and len(self.context.averages) == 1:
-                self.context.warn_not_applied(f" to {text}")
-            elif size > NEGLIGIBLE * sum(sum(key.sizes) for key in self.found) and has_gradients:
-                self.context.note_once(f"compression leaves out {text}")
-
-    def _give_up(self, average: Average) -> int:
-        """Collective. Frees everything, and returns the rounds to skip until a new observation."""
-        average.choice.note = ""
-        average.release()
-        self.average = self.choice = None
-        self.next_observation = 0
-        return OBSERVING_PERIOD
 
     def _create(self, average: Average) -> None:
         """Collective. Creates the exchange, with a bucket per site. A reduce-scatter needs none."""
-        compressed = (
-            {name: self.shapes[name] for name in self._compressed(site, average)}
-            for site in self.sites.values()
-        )
-        if buckets := [each for each in compressed if each and not average.scatters]:
+        compressed = (self._compressed(each.number) for each in self.rounded)
+        buckets = [{name: self.stand_ins[name] for name in each} for each in compressed if each]
+        if buckets and not average.scatters:
             average.create(buckets, per_call=True)
 
-    def _compressed(self, site: Site, average: Average) -> dict[str, Segment]:
-        level = average.plan.compressor_of
-        return {n: e for n, e in site.segments.items() if level(n, self.shapes[n]) != "none"}
+    def _compressed(self, number: int) -> dict[str, Segment]:
+        """Returns the segments of the site with this number that the current plan rounds."""
+        if self.average is None or not 0 <= number < len(self.rounded):
+            return {}
+        level, segments = self.average.plan.compressor_of, self.rounded[number].segments
+        return {n: e for n, e in segments.items() if level(n, self.stand_ins[n]) != "none"}
 
-    def _key(self, call: Call) -> Key:
-        """Returns the key of a call's site, and counts the call among the alike ones of a pass."""
-        if self.passes != self.marks.passes:
-            self.ordinals, self.passes = collections.Counter(), self.marks.passes
-        alike = call.line, tuple(each.numel() for each in call.parts), call.parts[0].dtype
-        self.ordinals[alike] += 1
-        return Key(*alike, self.ordinals[alike])
+    def notice(self, call: Call) -> Note:
+        note = super().notice(call)
+        self.last_step = note.step
+        # A deferred call may still switch the lane on, so the key is needed in any case.
+        if _has_equal_rows(call) and call.is_regular:
+            key, gradients = self.inspector.key_of(call), {}
+            if self.observed >= BLIND_ROUNDS:
+                least = max(self.context.options.compression.min_elements, 1)
+                gradients = self.inspector.gradients(call, least) or {}
+            site = self.sites.get(key) if self.is_on else None
+            if site is not None and site.segments and not self.inspector.confirms(site, call):
+                site = None
+            note.finding = Finding(key, gradients, site)
+        return note
 
-    def serve(self, call: Call) -> Work | None:
-        """Collective. Returns the Work of a compressed call, or None to leave it to the backend."""
+    def blocks(self, call: Call, note: Note) -> bool:
+        if super().blocks(call, note):
+            return True
+        if note.finding is None or not self.is_on or self.channel.is_busy:
+            return False
+        expected = self.protocol.expected(self.shape_numbers.get(_shape_of(call), -1))
+        is_enqueued = call.device.type == "cuda" and self._found(note.finding) == expected
+        return 0 <= expected < len(self.rounded) and not is_enqueued
+
+    def _found(self, finding: Finding) -> int:
+        """Returns the number of the confirmed site, unless a new agreement has replaced it."""
+        site = finding.site
+        return site.number if site and site is self.sites.get(finding.key) else NO_SITE
+
+    def serve(self, call: Call, note: Note) -> bool:
         average = self.average
-        if average is None:
-            return None
-        self.last, self.last_step = call.tensors[0].new_empty(0), self.marks.steps
+        assert average is not None
+        self.last = call.tensors[0].new_empty(0)
         self.values += sum(each.numel() for each in call.tensors)
-        self.note_overlap(call)
         average.add_transfer(*call.tensors)
-        if not (average.levels.plan.label and _has_equal_rows(call) and call.is_regular):
-            return None
-        key = self._key(call)
-        self._record(key, call, average)
-        if not average.plan.label or (key.sizes, key.dtype) not in self.signatures:
-            return None
-        site = self.sites.get(key)
-        vote = self._vote(site, call) if site else NO_SITE
-        with self.waiting(call.device):
-            if not average.group.agrees_on(vote) or site is None or vote == NO_SITE:
-                return None
-            segments = self._compressed(site, average)
-            return self._run(call, average, segments) if segments else None
+        if note.finding is None or not average.intended.label:
+            return False
+        if self.survey is not None and self.observed > BLIND_ROUNDS:
+            self.survey.record(note.finding.key, note.finding.gradients)
+        shape = self.shape_numbers.get(_shape_of(call), -1)
+        expected = self.protocol.expected(shape)
+        self.has_news |= expected == NO_SITE
+        if 0 <= expected < len(self.rounded):
+            names = self.rounded[expected].segments
+            self.site_values += sum(self.stand_ins[name].numel() for name in names)
+        if not self._compressed(expected):
+            self.protocol.advance(shape, NO_DOUBT)
+            return False
+        with self.waiting_in(call), self.channel.streaming(call):
+            return self._send(call, average, shape, self._found(note.finding))
 
-    def _record(self, key: Key, call: Call, average: Average) -> None:
-        """Counts a call. During an observation, keeps the gradients that each such call has had."""
-        names = self.sites[key].segments if key in self.sites else ()
-        self.site_values += sum(self.shapes[name].numel() for name in names)
-        self.has_news |= key not in self.found
-        if self.observed > BLIND_ROUNDS:
-            now: Found = {}
-            if self.provenance and self._is_usable(call):
-                now = gradients_in(call, self.provenance, max(average.plan.min_elements, 1))
-            self.found[key] = {each: now[each] for each in self.found.get(key, now) if each in now}
+    def _send(self, call: Call, average: Average, shape: int, found: int) -> bool:
+        """Collective. Sends this rank's ballot, and then the site that follows from the tally. If
+        only some members doubt, CPUs repeat the sum exactly. A GPU's host cannot learn that without
+        waiting, so there the sum of gradients and other values stays rounded."""
+        ballot = self.protocol.ballot(shape, found)
+        read_tally, doubts = self._cast(ballot, call.device), ballot != NO_DOUBT
+        tally = read_tally() if doubts else NO_DOUBT
+        number = self.protocol.advance(shape, tally)
+        self.has_news |= number == NO_SITE
+        if not (segments := self._compressed(number)):
+            return False
+        rounded, is_split = RoundedSum(call, average, segments), 0 < tally[0] < len(self.ranks)
+        if call.device.type == "cuda" or (doubts and not is_split):
+            rounded.run()
+        elif doubts:
+            rounded.run(sends_zeros=True)  # other values must not enter the compressor's state
+            self.has_news = True
+            return False
+        else:
+            originals = [each.data.clone() for each in call.parts]
+            rounded.run()
+            if read_tally()[0]:
+                for part, original in zip(call.parts, originals):
+                    part.data.copy_(original)
+                self.has_news = True
+                return False
+        call.count_sent(-call.exact_bytes)
+        return True
 
-    def _vote(self, site: Site, call: Call) -> int:
-        """Returns the site's number if this rank's call has the expected gradients."""
-        if self._is_usable(call) and site.confirms(call):
-            return site.number
-        self.has_news = True
-        return NO_SITE
+    def _cast(self, ballot: Sequence[int], device: torch.device) -> Callable[[], list[int]]:
+        """Collective. Sends a ballot, and returns the function that waits for the tally."""
+        tally = torch.zeros(len(ballot), dtype=torch.int64, device=device)
+        if any(ballot):
+            tally.copy_(torch.tensor(ballot, device="cpu"))
+        work = dist.all_reduce(tally, group=self.group, async_op=True)
 
-    def _is_usable(self, call: Call) -> bool:
-        """Returns whether the kernels can work on this rank's tensors in place, and send them."""
-        tensors = (*call.tensors, *call.parts)
-        first = tensors[0]
-        is_alike = all(e.is_contiguous() and e.dtype == first.dtype for e in tensors)
-        lacks_all_to_all = first.is_cuda and "cuda:gloo" in dist.get_backend_config(self.group)
-        return is_alike and not lacks_all_to_all
+        def read() -> list[int]:
+            work.wait()
+            return tally.tolist()
 
-    @contextlib.contextmanager
-    def _stream_for(self, call: Call) -> Iterator[None]:
-        """Runs all calls on a GPU on one stream, because they share buffers. An asynchronous call
-        overlaps with the caller's kernels, and its priority keeps the link busy meanwhile."""
-        if call.device.type != "cuda":
-            yield
-            return
-        caller = torch.cuda.current_stream(call.device)
-        self.stream = self.stream or torch.cuda.Stream(call.device, priority=-1)
-        self.stream.wait_stream(caller)
-        for each in (*call.tensors, *call.parts) if call.is_async else ():
-            each.record_stream(self.stream)
-        with torch.cuda.stream(self.stream):
-            yield
-        if not call.is_async:
-            caller.wait_stream(self.stream)
+        return read
 
-    def _run(self, call: Call, average: Average, segments: Mapping[str, Segment]) -> Work:
-        """Collective. Compresses the segments, and sums the rest exactly."""
-        before = average.ranks.sent
-        reduce = self._reduce_scatter if average.scatters else self._all_reduce
-        with self._stream_for(call), torch.no_grad(), torch_private.without_autocast():
-            with torch.inference_mode(call.parts[0].is_inference()):
-                reduce(call, average, segments, list(_gaps(call, segments)))
-        work = self.new_work(call.device, self.stream)
-        if isinstance(work, GpuWork):
-            work.record_end()
-        work.source.set_result(list(call.parts))
-        for each in call.parts if self.provenance else ():  # a sum is no local gradient
-            self.provenance.regions.write(each)  # type: ignore[union-attr]
-        call.entry.counted += average.ranks.sent - before
-        return work
 
-    def _all_reduce(
-        self, call: Call, average: Average, segments: Mapping[str, Segment], gaps: list[Segment]
-    ) -> None:
-        """Collective. Averages the segments in place, while exact all-reduces sum the gaps."""
-        flat = [each.data.view(-1) for each in call.parts]
-        for index, (whole, part) in enumerate(zip(call.wholes, call.parts)):
-            if whole is not part:  # a functional collective
-                flat[index].copy_(call.rows(index)[0].view(-1))
-        exact = [_cut(flat, each) for each in gaps]
-        pieces = list(pieces_of(list(map(len, exact)), PIECE_VALUES))
-        for piece in pieces:
-            values = [exact[each.tensor][each.values] for each in piece]
-            finish = self._start_exact_sum(call, average, values)
-            if piece is not pieces[-1]:  # the last one travels while the gradients are encoded
-                finish()
-        gradients = {name: _cut(flat, each) for name, each in segments.items()}
-        average.send(gradients, complete=True)
-        for each in () if call.averages else gradients.values():  # the call wants the sum
-            each.mul_(average.ranks.size)
-        if pieces:
-            finish()
-
-    def _start_exact_sum(
-        self, call: Call, average: Average, tensors: list[Tensor]
-    ) -> Callable[[], None]:
-        """Collective. Starts one all-reduce of the tensors, and returns what writes its result."""
-        exact = Padded(tensors, list(map(len, tensors)))
-        sums = exact.flat()
-        call.entry.counted += average.ranks.scatter_bytes(2 * sums.nbytes)[0]
-        summing = dist.all_reduce(sums, group=self.group, async_op=True)
-
-        def finish() -> None:
-            summing.wait()
-            exact.assign(sums.div_(average.ranks.size) if call.averages else sums)
-
-        return finish
-
-    def _reduce_scatter(
-        self, call: Call, average: Average, segments: Mapping[str, Segment], gaps: list[Segment]
-    ) -> None:
-        """Collective. Reduce-scatters the segments with their compressors, and the gaps exactly."""
-        size = average.ranks.size
-        wholes = [
-            (each if isinstance(each, Tensor) else torch.stack([*each])).data.view(size, -1)
-            for each in call.wholes
-        ]
-        # The output may be a row of the input. Each column is read before it is written.
-        flat = [each.data.view(-1) for each in call.parts]
-        for name in segments.keys() - average.audit.compressors.keys():
-            average.audit.include(name, self.shapes[name])
-        columns = {**segments, **{str(each): each for each in gaps}}
-        inputs = {name: _cut(wholes, each) for name, each in columns.items()}
-        outputs = {name: _cut(flat, each) for name, each in columns.items()}
-        average.meter.add_exact(sum(each.nbytes for each in wholes))
-        reduce_columns(average, inputs, outputs, 1 / size if call.averages else 1.0)
+def _shape_of(call: Call) -> tuple[tuple[int, ...], torch.dtype]:
+    return tuple(each.numel() for each in call.parts), call.parts[0].dtype
 
 
 def _has_equal_rows(call: Call) -> bool:
@@ -352,15 +311,10 @@ def _has_equal_rows(call: Call) -> bool:
     return all(len({*map(torch.numel, each)}) == 1 for each in lists)
 
 
-def _cut(tensors: list[Tensor], segment: Segment) -> Tensor:
-    return tensors[segment.tensor][..., segment.start : segment.stop]
-
-
-def _gaps(call: Call, segments: Mapping[str, Segment]) -> Iterator[Segment]:
-    """Yields the parts of the call outside the segments, which are sorted."""
-    ends = [0] * len(call.parts)
-    sentinels = [Segment(index, each.numel(), 0) for index, each in enumerate(call.parts)]
-    for each in *segments.values(), *sentinels:  # those yield the gap at the end of each tensor
-        if ends[each.tensor] < each.start:
-            yield Segment(each.tensor, ends[each.tensor], each.start)
-        ends[each.tensor] = each.stop
+def _is_usable(call: Call) -> bool:
+    """Returns whether the kernels can work on this rank's tensors in place, and send them."""
+    tensors = (*call.tensors, *call.parts)
+    first = tensors[0]
+    is_alike = all(each.is_contiguous() and each.dtype == first.dtype for each in tensors)
+    lacks_all_to_all = first.is_cuda and "cuda:gloo" in dist.get_backend_config(call.group)
+    return is_alike and not lacks_all_to_all

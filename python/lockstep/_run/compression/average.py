@@ -20,9 +20,10 @@ from ..._base.audit.levels import Levels
 from ..._base.audit.optimizers import make_replicas_equal, optimizers
 from ..._base.audit.sampling import sum_with
 from ..._base.auto_compression import Choice
-from ..._base.compression_plan import BUCKET_MIB
+from ..._base.compression_plan import BUCKET_MIB, CompressionPlan
 from ..._base.exchange import Exchange
 from ..calls.call import scatters_by_all_reduce
+from ..calls.members import Members
 from ..distributed.context import Context
 from ..distributed.ddp import CPU_BUCKET_MIB
 from . import device_exchange, memory
@@ -34,6 +35,7 @@ from .meter import Meter
 from .own_codec import OwnCodec
 from .pieces import PIECE_VALUES, SMALL_PIECE_VALUES
 from .ranks import Ranks
+from .twins import Twin
 
 MEASURED_STEPS = 3  # of an exchange, before the log has its share of the bytes
 REMEMBERED_STEPS = 20  # without accumulation, after which its memory is freed
@@ -57,12 +59,16 @@ class Average:
         model: Sequence[int] = (),
         source: str = "",
         overlaps: bool = True,
+        peers: Members | None = None,
+        data_ranks: int = 0,
     ) -> None:
         """Collective over the group. Once `owner` is gone, the next model of the group releases
         this one. With a `period`, it averages the deltas of a rule. If it `scatters`, the owner
         sends the gradients itself, and each rank receives a shard. Under `auto`, this and
         end_step() are collective over all ranks of the `model`. `source` is that of the Meter, and
-        `overlaps` says whether compressed transfers run during the backward pass."""
+        `overlaps` says whether compressed transfers run during the backward pass. With `peers`,
+        it agrees through those instead of a connection, and only its owner releases it.
+        `data_ranks` counts the ranks that divide a batch, if they are more than the group."""
         self.context, self.owner, self.scatters = context, weakref.ref(owner), scatters
         self.members = members = dist.get_process_group_ranks(process_group)
         nodes, setting = context.nodes(), context.options.compression
@@ -74,7 +80,8 @@ class Average:
             setting = setting.not_normalised() if period else setting.without_rms()
         self.ranks = ranks = Ranks(process_group, [nodes[each] for each in members])
         settings = context.settings_for(process_group)
-        self.group = context.groups.connect(members, settings, name="compression")
+        self.has_connection = peers is None
+        self.group: Any = peers or context.groups.connect(members, settings, name="compression")
         self.key = context.stored.key_of(members, len(set(nodes)))
         self.deciders, self.layout = self.group, (members, list(model))
         if setting.levels and len(model) > len(members):
@@ -86,11 +93,11 @@ class Average:
         kinds = {} if period else context.stored.optimizer_kinds
         self.levels = Levels(setting, *parts, period, kinds, overlaps)
         self.meter = Meter(context, ranks, source, scatters)
+        self.twin: Twin | None = None
         if setting.levels:
-            name, limits = self.deciders.broadcast_object(context.stored.choice(self.key))
-            if name in setting.levels:
-                self.levels.resume(name, limits)
-                context.note_once(f"compress.name=auto starts from {name}, as it was at the stop")
+            # The other ranks of the job may hold copies of this group's weights.
+            is_part = not period and max(data_ranks, len(members)) < len(context.groups.everyone)
+            self._start_auto(f"{type(owner).__name__} {scatters}" if is_part else "")
         # The stored state is valid only for the weights that the first optimizer step finds.
         self.awaits_state = context.stored.has_state and context.stored.optimizer is None
         self.is_restored = not context.stored.has_state
@@ -110,6 +117,17 @@ class Average:
         self._update()
         self.begin({})
         context.averages.append(self)
+
+    def _start_auto(self, twin_kind: str) -> None:
+        """Collective. Continues from the stored level, and joins the twins if it has a kind."""
+        context, levels = self.context, self.levels
+        name, limits = self.deciders.broadcast_object(context.stored.choice(self.key))
+        if name in levels.setting.levels:
+            levels.resume(name, limits)
+            context.note_once(f"compress.name=auto starts from {name}, as it was at the stop")
+        if twin_kind:
+            key, is_first = self.group.broadcast_object(self.key), self.ranks.rank == 0
+            self.twin = Twin(context.twins, levels, twin_kind, self.members, key, is_first)
 
     def _say(self, text: str) -> None:
         """Prints a line once for the group, and names its ranks unless it has all."""
@@ -132,7 +150,7 @@ class Average:
         self.meter.enter(tensors, is_halved, compresses=bool(self.plan.label))
 
     def _others(self) -> list[Average]:
-        return [e for e in self.context.averages if isinstance(e, Average) and e is not self]
+        return [e for e in list(self.context.averages) if isinstance(e, Average) and e is not self]
 
     def _check_shared_memory(self) -> None:
         """Collective. Keeps the exchange exact if an all-to-all could crash NCCL."""
@@ -150,6 +168,11 @@ class Average:
     def is_settled(self) -> bool:
         """Returns whether `plan` is the one that the settings lead to."""
         return self.choice.is_settled and self.plan == self.levels.plan
+
+    @property
+    def intended(self) -> CompressionPlan:
+        """Returns the plan that applies once no exact steps are left."""
+        return self.levels.plan
 
     def _update(self) -> None:
         """Sets `plan`. It is exact during compress.exact_steps, and while a stored state waits."""
@@ -291,6 +314,8 @@ class Average:
         if self.levels.setting.levels and not self.choice.is_off:
             stored.keep_choice(self.key, self.choice.name, self.levels.limits.coarsest)
         if not self.levels.is_captured:
+            if self.twin is not None:
+                self.twin.end_round()
             self._update()
             self._provide_memory(parameters, was_exact=not before.label)
         if not self.levels.feeds_optimizer:
@@ -363,6 +388,7 @@ class Average:
         """Collective. Releases the earlier models of this group that all its ranks have dropped.
         The garbage collector cannot do it, because closing a connection is collective."""
         earlier = [each for each in self._others() if each.layout == self.layout]
+        earlier = [each for each in earlier if each.has_connection and self.has_connection]
         if not earlier:
             return
         if any(each.owner() is not None for each in earlier):
@@ -373,10 +399,13 @@ class Average:
                 each.release()
 
     def release(self) -> None:
-        """Collective. Frees the exchange and its connection."""
+        """Frees the exchange, and its connection if it has one, which is collective."""
         self._free()
-        for group in dict.fromkeys([self.group, self.deciders]):
-            self.context.groups.disconnect(group)
+        if self.twin is not None:
+            self.twin.release()
+        if self.has_connection:
+            for group in dict.fromkeys([self.group, self.deciders]):
+                self.context.groups.disconnect(group)
         self.context.averages.remove(self)
 
     def report(self) -> None:
@@ -384,7 +413,8 @@ class Average:
 
     def finish(self) -> float:
         """Prints what is still unreported, and returns the logged share of the bytes, or 0."""
-        self.choice.flush()
+        if self.twin is None or self.choice.name == self.levels.plan.name:
+            self.choice.flush()
         self.report()
         return self.meter.reported if self.plan.label else 0
 

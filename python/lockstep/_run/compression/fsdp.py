@@ -23,6 +23,8 @@ from ..distributed.context import Context
 from .average import COMPRESSIBLE, Average, in_buckets
 from .reduce_scatter import ReduceScatter
 
+FULLY_SHARD = f"{patches.FSDP}.fully_shard"
+NEEDED = patches.FSDP_START, patches.FSDP_REDUCE, patches.STREAM_WAIT  # for compression
 SOURCE = "HSDP's all-reduce"
 _context: Context | None = None  # set if the job compresses; tests and benchmarks inspect it
 
@@ -35,8 +37,10 @@ class Replicas:
     low-rank compressors need, and one connection serves all layers.
     """
 
-    def __init__(self, context: Context, group: Any, model: list[int]) -> None:
-        self.average = Average(context, group, self, model=model, source=SOURCE, overlaps=False)
+    def __init__(self, context: Context, group: Any, model: list[int], data_ranks: int) -> None:
+        self.average = Average(
+            context, group, self, model=model, source=SOURCE, overlaps=False, data_ranks=data_ranks
+        )
         self.pending = False
         self.stream: Any = None  # FSDP's, which stores the shards
         # These are FSDP's records of the parameters, because to_empty() and loading replace the
@@ -143,7 +147,11 @@ def _compress(context: Context, model: torch.nn.Module, passes: BackwardPass) ->
         ranks = group.replicas or group.shards
         if ranks not in stand_ins:
             mesh = private.fsdp_parameter(group.records[0]).device_mesh.mesh.flatten().tolist()
-            stand_ins[ranks] = (Replicas if group.replicas else ReduceScatter)(context, ranks, mesh)
+            if group.replicas:
+                data_ranks = ranks.size() * (group.shards.size() if group.shards else 1)
+                stand_ins[ranks] = Replicas(context, ranks, mesh, data_ranks)
+            else:
+                stand_ins[ranks] = ReduceScatter(context, ranks, mesh)
         known = stand_ins[ranks].parameters
         for record in group.records:
             # FSDP names its records at the first pass, unless the model is unsharded then.
@@ -203,17 +211,24 @@ def install(context: Context) -> None:
         initialise(state)
         if within_nodes is not None:
             within_nodes.before_pass(root)
-        if root is not None and context.compresses:
+        if root is None or not context.compresses:
+            return
+        if lacking := patches.missing(*NEEDED):
+            context.warn_not_applied(f" to FSDP2, because PyTorch {torch.__version__} lacks {lacking}")
+        else:
             _compress(context, root, passes)
 
     def patch() -> None:
-        with contextlib.suppress(KeyError, AttributeError):  # FSDP2 is there from PyTorch 2.6 on
+        if within_nodes is not None and not patches.missing(patches.FSDP_START, FULLY_SHARD):
+            patches.wrap(FULLY_SHARD, within_nodes.shard)
+        if patches.missing(FULLY_SHARD):  # FSDP2 is there from PyTorch 2.6 on
+            return
+        if not patches.missing(patches.FSDP_START):
             patches.wrap(patches.FSDP_START, initialise_and_prepare)
+        if context.compresses and not patches.missing(*NEEDED):
             patches.precede(patches.FSDP_REDUCE, passes.before_reduce)
             if context.options.compression.levels:
                 patches.wrap(patches.STREAM_WAIT, passes.time_wait)
-            if within_nodes is not None:
-                patches.wrap(f"{patches.FSDP}.fully_shard", within_nodes.shard)
 
     if context.compresses or within_nodes is not None:
         patches.after_import(patches.FSDP, patch)

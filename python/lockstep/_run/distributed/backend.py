@@ -10,12 +10,10 @@ from __future__ import annotations
 
 import functools
 import os
-import sys
 import weakref
 from collections.abc import Callable, Sequence
 from ctypes import byref, c_int64, c_void_p
 from datetime import timedelta
-from types import FrameType
 from typing import Any
 
 import torch
@@ -25,6 +23,7 @@ from ..._base import torch_private, torch_private_dispatch
 from ..._base.abi import DTYPE_CODES
 from ..._base.group import HOST, U8, Buffer
 from ..._base.settings import for_library, without
+from ..calls.callers import direct_caller, is_autograd
 from ..options import Options
 from .connections import Connection, Connections
 from .groups import Groups
@@ -39,6 +38,7 @@ GLOO_COLLECTIVES = (
 ).split()
 GLOO_METHODS = "send recv recv_anysource get_error abort shutdown split merge".split()
 FABRICS = "/dev/infiniband", "/dev/cxi0"  # the devices of networks that only MPI can use
+Event = tuple[str, Sequence[torch.Tensor]]  # a collective's name in the profiler, and its inputs
 left_to_gloo: set[str] = set()  # the methods that have sent data through it, for traffic.py
 
 
@@ -53,11 +53,6 @@ def _sums(tensor: torch.Tensor, op: Any) -> bool:
     """Returns whether Lockstep, rather than Gloo, performs this reduction."""
     averages = op == dist.ReduceOp.AVG and tensor.is_floating_point()
     return _is_direct(tensor) and tensor.dtype in SUMMABLE and (op == dist.ReduceOp.SUM or averages)
-
-
-def _is_autograd(caller: FrameType | None) -> bool:
-    """Returns whether C++ code of a backward pass is calling. A thread of C++ has no frame."""
-    return caller is not None and caller.f_globals.get("__name__", "").startswith("torch.autograd")
 
 
 def _buffer(tensor: torch.Tensor) -> Buffer:
@@ -78,6 +73,19 @@ def _write(tensor: torch.Tensor, fill: Callable[[torch.Tensor], object]) -> None
     fill(dense)
     if dense is not tensor:
         tensor.copy_(dense)
+
+
+def _profiled(event: Event, task: Task) -> Task:
+    """Begins the event that Gloo would show in torch.profiler, and returns a task that ends it."""
+    end_event = torch_private_dispatch.begin_profiler_event(f"gloo:{event[0]}", event[1])
+
+    def run() -> None:
+        try:
+            task()
+        finally:
+            end_event()
+
+    return run
 
 
 class LockstepBackend(torch_private.Backend):
@@ -114,6 +122,7 @@ class LockstepBackend(torch_private.Backend):
 
     def _submit(
         self,
+        event: Event,
         task: Task,
         outputs: list[torch.Tensor],
         options: Any,
@@ -123,6 +132,8 @@ class LockstepBackend(torch_private.Backend):
         self.count_collective()
         work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s, self.get_timeout)
         is_asynchronous = getattr(options, "asyncOp", True) or work.timeout_s > 0
+        if torch_private_dispatch.is_profiling():
+            task, is_asynchronous, start = _profiled(event, task), True, None
         self.connection.worker.submit(
             Entry(task, outputs, work.source, False), is_asynchronous, start
         )
@@ -151,13 +162,16 @@ class LockstepBackend(torch_private.Backend):
             return self.group.start_sum(_buffer(tensor))
 
         # The script's own asynchronous calls wait their turn, because their callbacks may start
-        # further collectives. DDP's reducer has no such callback.
+        # further collectives. Those of DDP's reducer and of Lockstep itself have no such callback.
         is_plain = tensor.is_contiguous() and tensor.numel() > 0 and not average
         early = None
         if self.connection.starts_early and is_plain:
             is_synchronous = not getattr(options, "asyncOp", True)
-            early = start if is_synchronous or _is_autograd(sys._getframe().f_back) else None
-        return self._submit(lambda: _write(tensor, reduce), tensors, options, early)
+            is_own = self.connection.worker.groups.is_own_traffic()
+            early = start if is_synchronous or is_own or is_autograd(direct_caller()) else None
+        return self._submit(
+            ("all_reduce", tensors), lambda: _write(tensor, reduce), tensors, options, early
+        )
 
     def broadcast(self, tensors: list[torch.Tensor], options: Any) -> Any:
         if len(tensors) != 1 or not _is_direct(*tensors):
@@ -167,7 +181,7 @@ class LockstepBackend(torch_private.Backend):
         def spread(dense: torch.Tensor) -> None:
             self.group.call("broadcast", _bytes(dense), root, None)
 
-        return self._submit(lambda: _write(tensors[0], spread), tensors, options)
+        return self._submit(("broadcast", tensors), lambda: _write(tensors[0], spread), tensors, options)
 
     def _matches(self, whole: torch.Tensor, part: torch.Tensor) -> bool:
         """Returns whether `whole` holds one `part` per rank. If not, Gloo raises its usual
@@ -194,7 +208,7 @@ class LockstepBackend(torch_private.Backend):
             for part, received in zip(parts, whole):
                 part.copy_(received)
 
-        return self._submit(gather, parts, options)
+        return self._submit(("all_gather", inputs), gather, parts, options)
 
     def all_gather_single(self, output: torch.Tensor, mine: torch.Tensor, options: Any) -> Any:
         return self.all_gather_single_coalesced([output], [mine], options)
@@ -214,7 +228,7 @@ class LockstepBackend(torch_private.Backend):
                 ),
             )
 
-        return self._submit(lambda: list(map(gather, outputs, inputs)), outputs, options)
+        return self._submit(("all_gather", inputs), lambda: list(map(gather, outputs, inputs)), outputs, options)
 
     def reduce_scatter_single(self, output: torch.Tensor, whole: torch.Tensor, options: Any) -> Any:
         return self.reduce_scatter_single_coalesced([output], [whole], options)
@@ -236,7 +250,7 @@ class LockstepBackend(torch_private.Backend):
             if average:
                 output.div_(self.size())
 
-        return self._submit(lambda: list(map(scatter, outputs, inputs)), outputs, options)
+        return self._submit(("reduce_scatter", inputs), lambda: list(map(scatter, outputs, inputs)), outputs, options)
 
     def all_to_all_single(
         self,
@@ -272,11 +286,11 @@ class LockstepBackend(torch_private.Backend):
                 "alltoall", _bytes(mine), sent_bytes, _bytes(dense), received_bytes, None
             )
 
-        return self._submit(lambda: _write(output, exchange), [output], options)
+        return self._submit(("all_to_all", [source]), lambda: _write(output, exchange), [output], options)
 
     def barrier(self, options: Any) -> Work:
         """Completes after the earlier collectives of both libraries."""
-        return self._submit(self.gloo.barrier(options).wait, [], options)
+        return self._submit(("barrier", []), self.gloo.barrier(options).wait, [], options)
 
     def monitored_barrier(self, options: Any, wait_all_ranks: bool) -> None:
         self._with_gloo("monitored_barrier", options.timeout, wait_all_ranks)
@@ -327,7 +341,10 @@ def install(options: Options, groups: Groups, nodes: list[str]) -> str:
     def create(request: Any, backend_options: Any) -> Any:
         gloo = create_gloo(request, backend_options)
         world_size = dist.get_world_size() if dist.is_initialized() else request.group_size
-        if gloo.size() == 1 or world_size != place.size or os.getpid() != groups.world.process:
+        # Only a group with processes outside the job has no list of its ranks.
+        is_outside = dist.is_initialized() and not request.global_ranks_in_group
+        is_in_job = world_size == place.size and os.getpid() == groups.world.process
+        if gloo.size() == 1 or is_outside or not is_in_job:
             return gloo
         return LockstepBackend(
             gloo, connections.take(gloo, request.group_id, request.timeout.total_seconds())

@@ -11,18 +11,19 @@ import torch
 from ..._base.audit.levels import Findings
 from ..._base.compression_plan import CompressionPlan
 from ..._base.settings import for_library
-from ..._base.torch_private import group_timeout
+from ..._base.torch_private import group_ranks, group_timeout
+from ..._base.torch_private_dispatch import is_subgroup_of_world
 from ..calls.ledger import Ledger
 from ..compression.stored import Stored
+from ..compression.twins import Twins
 from ..options import Options
 from ..run_directory import RunDirectory
 from .groups import Groups
 
 # These do not keep the zeros of a gradient.
 NOISY = ("powersgd", "ef_sign", "sign_vote")
-# Before, a storage does not keep its Python object, by which a gradient is traced.
-CAN_COMPRESS_SUMS = torch.__version__ >= "2.2"
-LEAST_DEADLINE_S = 1800  # for a slow first step
+# Before, an operator does not tell whether its caller waits for it, or PyTorch was not tried.
+CAN_SERVE_CALLS = torch.__version__ >= "2.9"
 
 
 class Compression(Protocol):
@@ -58,8 +59,12 @@ class Context:
     stored: Stored
     averages: list[Compression] = field(default_factory=list)  # those that are not released
     gathers: list[Lossless] = field(default_factory=list)  # those that have begun
+    retired_share: float | None = None  # of the last of `averages` whose group is gone
+    has_gathered: bool = False  # there has been one, even if its group is gone
+    host_links: dict[object, list[Any]] = field(default_factory=dict)  # see ../calls/links.py
     used_lines: set[str] = field(default_factory=set)  # of collectives.gradients
     ledger: Ledger = field(default_factory=Ledger)
+    twins: Twins = field(default_factory=Twins)
     findings: Findings = field(default_factory=Findings)
     has_device_exchange: bool = False
     reasons: set[str] = field(default_factory=set)  # those that warn_not_applied() has printed
@@ -87,7 +92,7 @@ class Context:
     def finish(self, stopped: bool) -> dict[str, object]:
         """Collective. Reports and stores what the exchanges have done, and returns fields of
         summary.json."""
-        shares = [share for each in self.averages if (share := each.finish())]
+        shares = [each for each in (self.retired_share, *self._finish_all()) if each]
         self.stored.finish(
             stopped, [state for each in self.averages for state in each.state_dicts()]
         )
@@ -105,6 +110,9 @@ class Context:
         audit = {key: value for key, value in asdict(self.findings).items() if key != "level"}
         return {**fields, "audit": audit} if self.findings.steps else fields
 
+    def _finish_all(self) -> list[float]:
+        return [each.finish() for each in list(self.averages)]
+
     def note_noise(self, name: str, of_deltas: bool = False) -> None:
         settings = self.options.compression.on_device.get(name, {})
         rotates = settings.get("rotate") and (of_deltas or not settings.get("normalise"))
@@ -115,10 +123,20 @@ class Context:
             )
 
     def settings_for(self, group: Any) -> dict[str, object]:
-        """Returns the settings of a connection that takes over calls of this process group. It must
-        not time out before those calls would."""
-        deadline_s = max(group_timeout(group).total_seconds(), LEAST_DEADLINE_S)
+        """Returns the settings of a connection that takes over calls of this process group, with
+        the group's timeout."""
+        deadline_s = group_timeout(group).total_seconds()
         return {"run.deadline_s": deadline_s, **for_library(self.options.settings)}
+
+    def is_in_job(self, group: Any) -> bool:
+        """Returns whether all members of a process group are ranks of this job, under their own
+        numbers. Lockstep leaves any other group alone."""
+        return is_subgroup_of_world(group) and self.groups.has_torch_ranks()
+
+    def spans_nodes(self, group: Any) -> bool:
+        """Returns whether a group that is_in_job() has members on several nodes."""
+        nodes = self.nodes()
+        return len({nodes[each] for each in group_ranks(group)}) > 1
 
     def nodes(self) -> list[str]:
         """Returns the node of each rank, which is a simulated one under debug.link."""
@@ -141,19 +159,21 @@ class Context:
     def warn_if_unused(self) -> None:
         """Warns if no model has taken the compressor, or fsdp.within_nodes, and notes noise."""
         # Lockstep's DistributedOptimizer compresses too.
-        is_used = self.averages or self.groups.own_loop
+        is_used = self.is_applied() or self.groups.own_loop
         if self.compresses and not (is_used or self.reasons):
             others = "other sums take only auto, bf16, fp16, int8, int4 or int2"
-            if not CAN_COMPRESS_SUMS:
-                others = "other sums need PyTorch 2.2"
+            if not CAN_SERVE_CALLS:
+                others = "other sums need PyTorch 2.9"
             elif self.options.compression.suits_any_layout:
                 others = "none of its large all-reduces or reduce-scatters recurs"
             self.warn_not_applied(
-                f"{' to gradients' if self.gathers else ''}: the script uses neither "
+                f"{' to gradients' if self.has_gathered else ''}: the script uses neither "
                 f"DistributedDataParallel nor FSDP2 on several ranks, and {others}"
             )
         if self.options.settings.get("collectives.lossless", "false") != "false":
-            if self.options.lossless and not self.gathers:
+            if self.options.lossless and not CAN_SERVE_CALLS:
+                self.warn_once("collectives.lossless is not applied, because it needs PyTorch 2.9")
+            elif self.options.lossless and not self.has_gathered:
                 self.warn_once(
                     "collectives.lossless is not applied, because no large all-gather or "
                     "broadcast recurs between nodes, or the job has a synchronisation rule"
@@ -177,7 +197,7 @@ class Context:
 
     def is_applied(self) -> bool:
         """Returns whether a model has taken the compressor."""
-        return self.compresses and bool(self.averages)
+        return self.compresses and (bool(self.averages) or self.retired_share is not None)
 
     def has_read(self, key: str) -> bool:
         """Returns whether code that bypasses the library has used this setting."""
@@ -188,7 +208,8 @@ class Context:
         if key in ("compress.name", "compress.exact_steps"):  # the library gets their results
             return self.is_applied()
         is_of_encoding = key.endswith((".rotate", ".rounding", ".rules", ".min_elements"))
-        return is_of_encoding and any(each.may_encode_itself for each in self.averages)
+        has_encoder = any(each.may_encode_itself for each in self.averages)
+        return is_of_encoding and (has_encoder or self.retired_share is not None)
 
     def has_warned_about(self, key: str) -> bool:
         """Returns whether a warning that compression is not applied already covers this setting."""

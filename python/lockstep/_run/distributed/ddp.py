@@ -13,7 +13,7 @@ from torch.nn.parallel import DistributedDataParallel
 from ..._base import torch_private
 from ..._base.search import parameters_in
 from .. import patches
-from ..calls.call import calling_line
+from ..calls.callers import calling_line
 from .groups import Groups
 
 # Small buckets let encoding overlap with sending, as under `lockstep train`.

@@ -4,7 +4,6 @@ group."""
 from __future__ import annotations
 
 import contextlib
-import functools
 import itertools
 import os
 import socket
@@ -12,7 +11,7 @@ import sys
 import threading
 import time
 from array import array
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from ctypes import c_char_p
 from typing import Any, NamedTuple
 
@@ -23,7 +22,9 @@ from ..._base.group import NO_DEADLINE as NO_DEADLINE
 from ..._base.group import Group
 from ..._base.library import LockstepError, library
 from ..._base.patching import replaced
-from .. import patches
+from ..._base.torch_private_dispatch import HAS_KERNELS
+from ..calls.call import MESSAGES, Call
+from ..calls.entry import CallObserver, Entrance
 from ..exits import flush_files
 
 # How long the end of the job waits for collectives that the script has not waited for.
@@ -63,20 +64,6 @@ def sum_counts(group: Group, values: list[int], tag: str) -> list[int]:
     return counts.tolist()
 
 
-def precede_collective(name: str, notice: Callable[[Any, str], None]) -> None:
-    """Passes the process group and the short name of each call to `notice`, if this release of
-    PyTorch has the collective. pybind11 requires that its wrapper calls it directly."""
-    with contextlib.suppress(AttributeError):
-        collective = patches.attribute(name)
-
-        @functools.wraps(collective)
-        def notice_and_call(group: Any, /, *arguments: Any, **keywords: Any) -> Any:
-            notice(group, collective.__name__)
-            return collective(group, *arguments, **keywords)
-
-        patches.assign(name, torch_private.as_override(notice_and_call))
-
-
 class Groups:
     """Owns MPI and every connection that `lockstep run` opens."""
 
@@ -94,7 +81,8 @@ class Groups:
         self.counted: dict[str, tuple[Sequence[int], Group]] = {}
         # The members and the Connection of each process group that backend.py serves, by its name.
         self.served: dict[str, tuple[Sequence[int], Any]] = {}
-        self.workers: list[Any] = []  # the Worker of each connection of backend.py
+        self.workers: list[Any] = []  # each Worker of backend.py, and each Channel with a thread
+        self.entrance = Entrance()
         self.has_messages = False  # the script has used send() or recv()
         self.own = threading.local()  # has `is_sending` during Lockstep's own transfers
         self.own_loop = False  # the script has had a DistributedOptimizer
@@ -123,6 +111,9 @@ class Groups:
     def own_traffic(self) -> contextlib.AbstractContextManager[None]:
         """Returns a context in which this thread's sends and receives are not the script's."""
         return replaced(self.own, "is_sending", True)
+
+    def is_own_traffic(self) -> bool:
+        return hasattr(self.own, "is_sending")
 
     def has_torch_ranks(self) -> bool:
         """Returns whether torch.distributed numbers the ranks as MPI does. A script may renumber
@@ -165,11 +156,12 @@ class Groups:
         """Sets `has_messages` at the first send or receive, because most backends do not count
         those."""
 
-        def notice(*_: object, **__: object) -> None:
-            self.has_messages |= not hasattr(self.own, "is_sending")
+        def notice(call: Call) -> None:
+            self.has_messages |= not self.is_own_traffic()
 
-        for name in "send", "recv", "recv_anysource":
-            patches.precede(f"{patches.GROUP}.{name}", notice)
+        self.has_messages = not HAS_KERNELS  # it cannot be ruled out then
+        if len(self.everyone) > 1:
+            self.entrance.observe(CallObserver(notice, collectives=MESSAGES))
 
     def counts_all(self) -> bool:
         """Returns whether collectives() sees all communication. It never sees that of mpi4py."""
@@ -197,7 +189,7 @@ class Groups:
     def close(self, exit_code: int) -> None:
         """Collective. Ends MPI."""
         deadline = time.monotonic() + LAST_COLLECTIVES_S
-        ended = [worker.end(deadline - time.monotonic()) for worker in self.workers]
+        ended = [worker.end(deadline - time.monotonic()) for worker in list(self.workers)]
         if any(
             self.world.gather_integers(
                 self.failure is not None or not all(ended), "the end of the script"

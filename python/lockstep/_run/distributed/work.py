@@ -6,6 +6,7 @@ GPUs. Where the base class would answer, it would do so for a collective that ne
 
 from __future__ import annotations
 
+import collections
 import os
 import threading
 import time
@@ -21,6 +22,9 @@ SUCCESS, COMMUNICATION_ERROR = 0, 2  # the values of PyTorch's WorkResult
 POLL_S = 0.001  # as in PyTorch's NCCL backend
 BLOCKING_WAIT = "TORCH_NCCL_BLOCKING_WAIT", "NCCL_BLOCKING_WAIT"
 TIMED_OUT = "Operation timed out!"
+_lent = threading.local()  # has the last `work` that a thread has returned from an operator
+# The lent handles that Python has dropped without a wait. Each takes about a kilobyte.
+_unclaimed: collections.deque[Work] = collections.deque(maxlen=1 << 14)
 
 
 class Work(dist.Work):
@@ -31,6 +35,27 @@ class Work(dist.Work):
         self.source: Future[Any] = Future()
         self.timeout_s = timeout_s  # 0 means that only the group's timeout applies
         self.group_timeout = group_timeout
+        self.is_unclaimed = False
+
+    def lend(self) -> Any:
+        """Returns this handle as the result of an operator. That does not keep the Python object
+        alive, which a caller in C++ needs until it has waited or asked for the future."""
+        _lent.work, self.is_unclaimed = self, True
+        return self.boxed()
+
+    def _claim(self) -> None:
+        self.is_unclaimed = False
+        if getattr(_lent, "work", None) is self:
+            _lent.work = None
+
+    def __del__(self) -> None:
+        """Outlives Python's references if C++ may still wait for it, but frees its tensors."""
+        if self.is_unclaimed and _unclaimed is not None:
+            self.is_unclaimed = False
+            if self.source.done() and self.is_success():
+                self.source = Future()
+                self.source.set_result([])
+            _unclaimed.append(self)
 
     @property
     def timeout(self) -> timedelta:
@@ -39,6 +64,7 @@ class Work(dist.Work):
     def wait(self, timeout: timedelta | None = None) -> bool:
         """Blocks until the collective ends. As with Gloo, it continues after a timeout; 0 means
         none."""
+        self._claim()
         if timeout_s := timeout.total_seconds() if timeout else self.timeout_s:
             done = threading.Event()
             self.source.add_done_callback(lambda _: done.set())
@@ -55,6 +81,7 @@ class Work(dist.Work):
 
         C++ callers, such as DDP, see an error only if a callback of the future has raised it.
         """
+        self._claim()
         return self.source.then(lambda done: done.wait())
 
     def is_completed(self) -> bool:
@@ -74,7 +101,7 @@ class Work(dist.Work):
         """Returns what the executor has raised, if it has ended."""
         try:
             if self.source.done():
-                self.source.wait()
+                self.source.value()
         except Exception as error:
             return error
         return None
@@ -101,6 +128,7 @@ class GpuWork(Work):
 
     def synchronize(self) -> None:
         """Lets the current stream wait for the collective."""
+        self._claim()
         self.source.wait()
         torch.cuda.current_stream(self.stream.device).wait_event(self.end)
 
@@ -122,6 +150,7 @@ class GpuWork(Work):
     def get_future(self) -> Future[Any]:
         """Returns a future that is already done, as NCCL's is. Its callbacks thus run on the
         caller's thread and in its order, and the streams of its users wait for the collective."""
+        self._claim()
         outputs = self.source.wait()
         future: Future[Any] = Future(devices=[self.stream.device])
         with torch.cuda.stream(self.stream):

@@ -39,9 +39,12 @@ from ..._base.stepping import is_capturing
 from ..._base.torch_private import uncompiled
 from ..._base.user_code import is_script_thread
 from .. import patches
+from ..calls.call import BARRIER, MESSAGES, Call
+from ..calls.callers import direct_caller, is_autograd
+from ..calls.entry import CallObserver
 from ..distributed import ddp
 from ..distributed.context import Context
-from ..distributed.groups import NO_DEADLINE, precede_collective
+from ..distributed.groups import NO_DEADLINE
 from ..frameworks import is_creating_state
 from .links import TorchLinks
 
@@ -176,9 +179,8 @@ class Relaxation:
         patches.wrap("torch.optim.Optimizer.__init__", self._create)
         for name in f"{patches.DDP}.__init__", patches.DDP_JOINED:  # they copy one rank's weights
             patches.precede(name, self._before_copy, uncompiled)
-        patches.precede("torch.distributed.destroy_process_group", self._before_end, uncompiled)
-        for name in *patches.COLLECTIVES, *patches.SHARDING_COLLECTIVES:
-            precede_collective(f"{patches.GROUP}.{name}", self._before_collective)
+        patches.precede(patches.DESTROY_GROUP, self._before_end, uncompiled)
+        self.groups.entrance.observe(CallObserver(self._before_collective))
         patches.assign("time.sleep", patches.BuiltIn("time.sleep", self._sleep))
         patches.wrap(patches.DDP_BUFFERS, self._broadcast_within, uncompiled)
         patches.wrap("torch.nn.SyncBatchNorm.forward", self._normalise_within, uncompiled)
@@ -211,11 +213,14 @@ class Relaxation:
             self.steps.steps_apart = unseen  # the script has not read the average yet
         self.destroyed_groups += 1  # NCCL may wait for the other ranks in this call
 
-    def _before_collective(self, group: Any, name: str) -> None:
+    def _before_collective(self, call: Call) -> None:
         links = self._links() if is_script_thread() else None
-        if links is None or self.steps is None or group.size() < len(self.groups.everyone):
+        if links is None or self.steps is None or call.collective in MESSAGES:
             return
-        is_barrier = name.endswith("barrier")
+        # DDP's reducer makes its calls on all ranks, so none of them can be waiting elsewhere.
+        if call.group.size() < len(self.groups.everyone) or is_autograd(direct_caller()):
+            return
+        is_barrier = call.collective == BARRIER
         # Another rank may have to receive a message of this one before it can come.
         if is_barrier or not (self.groups.has_messages or self.steps.is_routine(call_site())):
             rules().join_averages(self.barrier, links.timeout_s)

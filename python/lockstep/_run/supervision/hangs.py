@@ -55,7 +55,7 @@ COMMUNICATING = (
     OWN_FILES + "_base/group.py",
     OWN_FILES + "_loop/lifetime.py",
     OWN_FILES + "_run/distributed/backend.py",
-    OWN_FILES + "_run/distributed/groups.py",
+    OWN_FILES + "_run/calls/entry.py",
     OWN_FILES + "_run/timing/waits.py",
 )
 # These files also call the model, so they mean communication only in the innermost frame.

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import torch
 from torch.optim import Optimizer
 
 from ..._base.library import ask_private
@@ -18,6 +19,7 @@ from ..distributed import nccl_algorithm, nccl_sockets
 from ..distributed.context import Context
 from ..observers import Observer
 
+FIRST_UNTESTED = "2.17.0.dev0"  # release of PyTorch
 EXPECTED_BY_STEP = 3  # a model to compress exists by then
 LANES_BY_STEP = 12  # the script's own sums have been observed by then
 
@@ -45,6 +47,11 @@ class Settings(Observer):
         self.unused_by_rule = list(unused_by_rule)
         for note in unused_by_rule.values():
             self.context.note_once(note)
+        if torch.__version__ >= FIRST_UNTESTED:
+            self.directory.note(
+                f"Lockstep has not been tested with PyTorch {torch.__version__}; a feature that "
+                "lacks something there says so, and stays off"
+            )
         if self.link:
             self.directory.note(
                 f"a simulated link of {self.link} delays the collectives that Lockstep executes, "

@@ -96,7 +96,7 @@ class Monitor(Observer):
         self.models = models
         self.progress = progress
         self.timeline = Timeline()
-        self.waits = Waits(self.timeline, models, self.ranks, gpu)
+        self.waits = Waits(self.timeline, models, self.ranks, gpu, groups.entrance)
         self.phases = Phases(self.timeline, self.waits, progress, nonfinite, mistakes)
         self.sampler = lines.LineSampler(self.timeline.add_sample)
         self.rounds = 0

@@ -7,7 +7,6 @@ was queued before it marks the start of that wait.
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import gc
 import weakref
@@ -24,18 +23,14 @@ from ..._base.exchange import Exchange
 from ..._base.group import Group
 from ..._base.relaxed.barrier import OptionalBarrier
 from .. import patches
+from ..calls.call import MESSAGES, Call
+from ..calls.callers import direct_caller
+from ..calls.entry import CallObserver, Entrance
 from ..distributed import ddp
-from ..distributed.groups import precede_collective
 from ..distributed.work import GpuWork, Work
 from ..supervision.gpu_position import GpuPosition
 from .timeline import BACKWARD, FORWARD, GARBAGE, OPTIMIZER, OWN_WAIT, WAIT, Timeline, failsafe
 
-# Most collectives wait in Work.wait(). NCCL runs the synchronous ones on the caller's stream
-# instead.
-WAITING_CALLS = (
-    *(f"{patches.GROUP}.{name}" for name in patches.COLLECTIVES + patches.SHARDING_COLLECTIVES),
-    patches.BROADCAST_BUFFERS,
-)
 OLDEST_GENERATION = 2
 
 
@@ -48,8 +43,9 @@ class Waits:
         models: list[weakref.ref[DistributedDataParallel]],
         ranks: int,
         gpu: GpuPosition,
+        entrance: Entrance,
     ) -> None:
-        self.gpu = gpu
+        self.gpu, self.entrance = gpu, entrance
         # DDP's process group, and its count of collectives before this backward pass.
         self.reducing: tuple[Any, int | None] = None, None
         self.timeline = timeline
@@ -80,11 +76,11 @@ class Waits:
         gc.callbacks.append(self._on_garbage)
         if self.ranks == 1:
             return
-        for name in *patches.WAITS, *WAITING_CALLS:
-            with contextlib.suppress(AttributeError):  # releases differ in their names
-                patches.install(name, self._timed)
-        for name in WAITING_CALLS if self.gpu.stream is not None else ():
-            precede_collective(name, self._mark_collective)
+        for name in *patches.WAITS, patches.BROADCAST_BUFFERS:
+            patches.install(name, self._timed)
+        self.entrance.observe(CallObserver(self._time_call, "the waits in collectives"))
+        if self.gpu.stream is not None:
+            self.entrance.observe(CallObserver(self._mark_call, "the position of the GPU"))
         Work.wait = self._timed(Work.wait)  # type: ignore[method-assign]
         GpuWork.wait = self._timed(GpuWork.wait)  # type: ignore[method-assign]
         Group.attempt = self._timed(Group.attempt)  # type: ignore[method-assign]
@@ -93,30 +89,42 @@ class Waits:
 
     def _timed(self, function: Callable[..., Any], of_gradients: bool = False) -> Any:
         """Returns a wrapper that charges the function's time to WAIT or OWN_WAIT."""
-        timeline = self.timeline
 
         @functools.wraps(function)
         def timed(owner: Any, /, *arguments: Any, **keywords: Any) -> Any:
-            # The backward pass of a GPU has its own thread.
-            is_training = get_ident() == timeline.thread or (
-                of_gradients and timeline.activity == BACKWARD
-            )
-            if not is_training or timeline.activity in (WAIT, OWN_WAIT):
-                return function(owner, *arguments, **keywords)
-            self.seen = True
-            self.seen_gradients |= of_gradients
-            in_step = of_gradients or timeline.activity in (FORWARD, BACKWARD, OPTIMIZER)
-            outer = timeline.switch(WAIT if in_step else OWN_WAIT)
+            outer = self._begin_wait(of_gradients)
             try:
                 return function(owner, *arguments, **keywords)
             finally:
-                timeline.switch(outer)
+                if outer is not None:
+                    self.timeline.switch(outer)
 
         return torch_private.as_override(timed)
 
-    def _mark_collective(self, group: Any, name: str) -> None:
-        """Records the GPU's position before a call of a collective."""
-        self.gpu.mark(group, self.gpu.count(group), name)
+    def _begin_wait(self, of_gradients: bool) -> int | None:
+        """Returns the activity that a wait interrupts, or None if it does not count."""
+        timeline = self.timeline
+        # The backward pass of a GPU has its own thread.
+        is_training = get_ident() == timeline.thread or (
+            of_gradients and timeline.activity == BACKWARD
+        )
+        if not is_training or timeline.activity in (WAIT, OWN_WAIT):
+            return None
+        self.seen = True
+        self.seen_gradients |= of_gradients
+        in_step = of_gradients or timeline.activity in (FORWARD, BACKWARD, OPTIMIZER)
+        return timeline.switch(WAIT if in_step else OWN_WAIT)
+
+    def _time_call(self, call: Call) -> Callable[[], object] | None:
+        """Times a synchronous collective, which NCCL runs on the caller's stream. The others wait
+        in Work.wait()."""
+        outer = None if call.is_async else self._begin_wait(of_gradients=False)
+        return None if outer is None else functools.partial(self.timeline.switch, outer)
+
+    def _mark_call(self, call: Call) -> None:
+        """Records the GPU's position before a collective. _mark() does so for DDP's reducer."""
+        if call.collective not in MESSAGES and direct_caller() is not None:
+            self.gpu.mark(call.group, self.gpu.count(call.group), call.signature.name)
 
     def watch_backward(self, root: Any) -> Any:
         """Arranges to time DDP's wait at the end of this backward pass.

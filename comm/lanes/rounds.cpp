@@ -1,0 +1,56 @@
+#include "comm/lanes/rounds.h"
+
+#include <algorithm>
+
+namespace lockstep::comm {
+namespace {
+
+/// The gap between two attempts doubles up to this many calls.
+constexpr std::int64_t kMostAttemptGap = 64;
+/// The gap is at least the calls so far over this, so that attempts stay rare in a lane that never recurs.
+constexpr std::int64_t kAttemptGapDivisor = 64;
+
+}  // namespace
+
+void Rounds::count(std::int64_t step) {
+  if (period_ > 0) return;
+  if (latest_.empty() || latest_.back().step != step) latest_.push_back({.step = step});
+  if (std::ssize(latest_) > kRecurringSteps) latest_.pop_front();
+  ++latest_.back().calls;
+}
+
+RoundDuty Rounds::duty(std::int64_t call) {
+  if (call < due_) return RoundDuty::none;
+  if (period_ == 0) return RoundDuty::attempt;
+  if (call != first_awake_) return RoundDuty::end;
+  due_ += period_;
+  return RoundDuty::wake;
+}
+
+Recurrence Rounds::own() const {
+  if (std::ssize(latest_) < kRecurringSteps) return {};
+  return {.recurs = 1, .last_calls = latest_[latest_.size() - 2].calls, .current_calls = latest_.back().calls};
+}
+
+/// The rounds begin with the first call of a step. No call is then in flight at their ends.
+void Rounds::attempt(std::int64_t call, const Recurrence& total, int members) {
+  if (total.recurs < members) {
+    due_ += std::max(std::min(call, kMostAttemptGap), call / kAttemptGapDivisor);
+    return;
+  }
+  period_ = total.last_calls / members;
+  const std::int64_t into_step = (total.current_calls / members - 1) % period_;
+  due_ = first_awake_ = call + (period_ - into_step) % period_;
+}
+
+void Rounds::end_round(std::int64_t skipped) {
+  due_ += period_ * std::max<std::int64_t>(skipped, 1);
+  if (skipped > 0) first_awake_ = due_;
+}
+
+std::int64_t Rounds::rounds_to_skip(bool is_idle) {
+  idle_rounds_ = is_idle ? idle_rounds_ % kTimedRounds + 1 : 0;
+  return idle_rounds_ == kTimedRounds ? kSkippedRounds : 0;
+}
+
+}  // namespace lockstep::comm
