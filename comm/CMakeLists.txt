@@ -21,6 +21,10 @@ lockstep_library(
           compress/registry.cpp
           compress/rules.cpp
           compress/trial.cpp
+          compress/audit/advice.cpp
+          compress/audit/audit.cpp
+          compress/audit/limits.cpp
+          compress/audit/share.cpp
           compress/auto/auto_choice.cpp compress/auto/level_comparison.cpp
           failure/lifeline.cpp
           failure/mpi_alarm.cpp
@@ -100,6 +104,9 @@ lockstep_library(
       compress/sparse.cpp
       compress/topk.cpp
       compress/patterns/two_shot.cpp
+      compress/audit/sample.cpp
+      compress/audit/strikes.cpp
+      compress/audit/window.cpp
       compress/cpu/arrays.cpp
       compress/cpu/bitmap.cpp
       compress/cpu/block_codec.cpp

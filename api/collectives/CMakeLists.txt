@@ -5,6 +5,7 @@ lockstep_sources(
           functions.cpp
           gradient_exchange.cpp
           launch_order.cpp
+          script_audit.cpp
           script_codecs.cpp
           script_settings.cpp
   LINKS MPI::MPI_CXX nlohmann_json::nlohmann_json)

@@ -1,7 +1,8 @@
 """The audit and the limits of `auto` on simulated trainings, in one process.
 
 The exchange adds Gaussian noise of each level's variance. tests/project/mutations.py calls these
-functions directly, so they take no fixtures.
+functions directly, so they take no fixtures. tests/comm/compress/audit*_test.cpp has the single
+rules, on exact values.
 """
 
 import math
@@ -127,23 +128,11 @@ def test_a_tensor_without_room_for_more_error_never_gets_two_bits():
     assert training.run(200).history[-1] == "int2"
 
 
-def test_a_move_needs_three_windows_in_a_row():
+def test_the_windows_after_a_harmful_one_have_no_gaps():
     training = Training().run(100)
-    for _ in range(3):
-        while training.audit.sampled:
-            training.run(1)
-        training.run(44, 4).run(100)
-    assert training.history[-1] == "int2" and len(training.changes()) == 2
-    assert training.run(42 + 42 + 20, 4).history[-1] == "int4", "the later windows have no gaps"
+    assert training.history[-1] == "int2"
+    assert training.run(42 + 42 + 20, 4).history[-1] == "int4"
     assert training.findings.flagged == {"a": "int4"} and training.said("make up") == 1
-
-
-def test_a_moved_tensor_tries_again_ever_less_often():
-    training = Training().run(2000, {"int2": 4})
-    trials = [step for step, name in training.changes() if name == "int2"]
-    gaps = [later - earlier for earlier, later in zip(trials, trials[1:])]
-    assert len(gaps) == 3 and 200 < gaps[0] < 400 < gaps[1] < 800 < gaps[2], trials
-    assert training.history.count("int2") < 4 * 21
 
 
 def test_a_tensor_moves_down_to_exact_and_back():
@@ -153,11 +142,6 @@ def test_a_tensor_moves_down_to_exact_and_back():
     training.run(300)
     assert [name for _, name in training.changes()] == ["int8", "none", "int8", "int4"]
     assert training.changes()[2][0] > 200
-
-
-def test_two_bits_need_a_smaller_share_than_others():
-    assert Training().run(40).run(200, {"int2": 2.5}).history[-1] == "int4"
-    assert Training().run(240, {"int4": 25}).history[-1] == "int4"
 
 
 def test_a_limit_follows_the_error_while_the_link_needs_no_coarser_level():
@@ -176,12 +160,6 @@ def test_few_drowned_weights_count_only_without_a_running_rms():
     assert sparse.history[-1] == "int4"
 
 
-def test_noise_on_zeros_drowns_no_gradient():
-    plan = named("int8")._replace(has_rms=False, on_device={"none": {}, "int8": {}})
-    noisy = {"gradient": lambda each: each.tril(16), "result": lambda each, _: each + 1e-3}
-    assert not Training(plan).run(30, **noisy).log
-
-
 def test_a_resumed_exact_tensor_is_explained_and_tries_again():
     training = Training()
     training.levels.resume("int4", {"a": "none"})
@@ -189,6 +167,14 @@ def test_a_resumed_exact_tensor_is_explained_and_tries_again():
     assert training.run(190).changes() == [] and training.said("before the stop") == 1
     assert training.run(20).history[-1] == "int8"
     assert not any(training.choice.typical[200:208]), "its running RMS is filled first"
+
+
+def test_a_rule_overrides_the_limit_of_an_earlier_launch():
+    training = Training(AUTO._replace(rules=[("a", "topk")]))
+    training.levels.resume("int4", {"a": "int8", "b": "unknown"})
+    training.audit.restart(training.levels.plan, training.tensors)
+    assert set(training.run(60).history) == {"topk"} and not training.log
+    assert training.audit.compressors["b"] == "int2"
 
 
 def test_optimizers_bound_the_level():
@@ -243,15 +229,6 @@ def test_a_named_compressor_warns_once_after_three_windows_in_a_row():
     assert not Training(named("topk")).run(60).log
 
 
-def test_many_tensors_share_a_rule_and_later_ones_get_a_note():
-    training = Training(named("int4"))
-    share = audit.Share(0.5, 0, 0, 0, 1)
-    training.levels._propose_rules({f"layers.{each}.weight": share for each in range(5)})
-    training.levels._propose_rules({"head.1.weight": share})
-    assert training.log[0].startswith("warning") and '["layers.*.weight=none"]' in training.log[0]
-    assert training.log[1].startswith("note") and '"head.1.weight=none"]' in training.log[1]
-
-
 def test_exact_steps_are_not_typical_and_count_only_whole_steps():
     training = Training(named("none", exact_steps=2))
     for counts in True, False, True, True:
@@ -301,17 +278,15 @@ def test_wrong_results_turn_the_compression_off_once():
         assert training.history[-1] == "none" and training.findings.failure
 
 
-def test_three_wrong_steps_or_a_fading_error_are_no_failure():
-    training = Training(named("int4")).run(3, result=lambda each, _: 2 * each).run(30)
-    sizes = iter(10.0**-each for each in range(-8, 99))
-    fading = {"gradient": lambda each: each * next(sizes), "result": lambda each, _: 2 * each}
-    assert not training.log and not Training(named("int4")).run(8, **fading).log
-
-
-def test_a_strike_samples_other_places():
-    training = Training(named("int4")).run(FILLED + 1).run(1, result=lambda each, _: 2 * each)
-    places = training.audit.places
-    assert training.run(1).audit.places is not places
+def test_each_window_samples_other_places():
+    own, tensors, sampled = audit.Audit(lambda _: None, 1), {"a": torch.randn(32, 32)}, []
+    own.restart(named("int4", has_rms=False), tensors)
+    for _ in range(12):
+        own.before(tensors)
+        own.after(tensors, 1)
+        sampled.append(tuple(own.sample.inputs["a"][0].tolist()))
+        own.end_step(waits=False)
+    assert sampled == [sampled[0]] * 6 + [sampled[6]] * 6 and sampled[0] != sampled[6]
 
 
 def test_a_compressor_without_a_bound_fails_only_if_it_is_no_estimate():
@@ -328,14 +303,14 @@ def test_a_compressor_without_a_bound_fails_only_if_it_is_no_estimate():
 
 
 def test_different_replicas_fail_at_once():
-    training = Training(named("int4"))
-    with mock.patch.object(sampling.Sample, "read", lambda _: None):
-        assert training.run(2).findings.failure == audit.DIFFERENT
-    training = Training(named("int4")).run(3)
-    with mock.patch.object(sampling.Sample, "read", side_effect=[None]):
-        training.audit.before(training.tensors)
-        training.audit.after(training.tensors, 1)
-        training.audit.end_step(waits=True)
+    # The all-reduce adds nothing, as if the other rank's hash were 0.
+    own, tensors = audit.Audit(lambda _: None, 2), {"a": torch.ones(32, 32)}
+    own.restart(named("int4"), tensors)
+    for waits in False, True:
+        own.before(tensors)
+        own.after(tensors, 1)
+        own.end_step(waits)
+    assert own.failure == audit.DIFFERENT and own.evaluated == 1
 
 
 def test_steps_with_nan_do_not_hide_an_error():
@@ -346,14 +321,14 @@ def test_steps_with_nan_do_not_hide_an_error():
 
 
 def test_an_audit_is_read_a_step_later_or_three_on_a_gpu():
-    for arrival, waits, evaluated in (None, False, 4), (None, True, 5), (mock.Mock(), False, 2):
+    for is_on_gpu, waits, evaluated in (False, False, 4), (False, True, 5), (True, False, 2):
         own, tensors = audit.Audit(mock.Mock(), 1), {"a": torch.ones(32, 32)}
         own.restart(named("int4"), tensors)
         for _ in range(5):
             own.before(tensors)
             own.after(tensors, 1)
-            own.sample.arrival = arrival
-            own.end_step(waits)
+            with mock.patch.object(sampling.Sample, "is_on_gpu", is_on_gpu):
+                own.end_step(waits)
         assert own.evaluated == evaluated
         assert [each.work is None for each in own.pending] == [True, True, False][
             evaluated - 2 and 2 :

@@ -14,7 +14,9 @@ AUTO = "compress.name=auto"
 SLOW = [AUTO, "debug.link=0.5Mbit,50us"]  # an exact step of DDP_SCRIPT waits for 0.8 s
 DECIDED = 52  # steps: 8 fill the mean squares, and the audit takes 18 to allow int2
 # The gradients of these small batches are too noisy for two bits.
-ALLOWS_TWO_BITS = "from lockstep._base.audit import limits; limits.TWO_BIT_SHARE = 0.3"
+ALLOWS_TWO_BITS = (
+    "from lockstep._base.audit import limits; limits.TEST_RULES['two_bit_share'] = 0.3"
+)
 OWN_LOOP = (
     DDP_SCRIPT.replace("DDP(net)", "net")
     + """

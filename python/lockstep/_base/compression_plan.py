@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 if TYPE_CHECKING:
     from torch import Tensor
 
-# The single steps of these are meant to be far off. An own compressor may be one of that kind.
-FAR_OFF = ("topk", "shared_topk", "random_k", "ef_sign", "sign_vote", "own")
 NEED_SHAPES = {"powersgd", "own"}  # the other compressors take a tensor as flat values
 # The largest squared error of a working exchange, relative to the mean square of a tensor. That of
 # int4 is about 0.04, and error feedback triples it.

@@ -3,8 +3,6 @@ audit allows. The *levels* are none, int8, int4 and int2; limits.py defines a te
 
 from __future__ import annotations
 
-import json
-import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -12,14 +10,13 @@ from typing import Any
 import torch
 
 from ..auto_compression import Choice
-from ..compression_plan import FAR_OFF, CompressionPlan
+from ..compression_plan import CompressionPlan
 from ..messages import listing
 from ..stepping import is_capturing
-from .audit import WINDOWS, Audit, Share
-from .limits import Limits, harm
+from .audit import Audit, Share
+from .limits import Advice, Limits
 
 NO_OPTIMIZERS: Mapping[str, bool] = {}
-LAYER_NUMBER = r"(?<![^.])\d+(?=\.)"  # the 3 in "layers.3.weight"
 
 
 @dataclass
@@ -66,11 +63,10 @@ class Levels:
         # For each class of optimizer that takes the gradients, whether it is elementwise.
         self.optimizers = optimizers
         self.limits = Limits(setting.levels, "int4" if setting.has_rms else "int8", say)
+        self.advice = Advice(setting, say)
         self.known: set[str] = set()  # the tensors that have been seen
         self.plans: dict[str, CompressionPlan] = {}  # by level, with the current limits
         self.shares: dict[str, tuple[float, int]] = {}  # what their share() returns
-        self.strikes: dict[str, int] = {}  # windows in a row in which a named compressor errs
-        self.cure: list[tuple[str, str]] = []  # the rules that the log has proposed
         self.is_captured = self.has_explained = False
         self.overlaps = overlaps  # with a compressor too
         self.is_leading = True  # its level is the job's
@@ -166,43 +162,28 @@ class Levels:
         """Gives new tensors their first limit, if `auto` decides on them."""
         if not self.feeds_optimizer:
             return
-        for name in sorted(parameters.keys() - self.known):
-            self.known.add(name)
-            compressor = self.setting.compressor_of(name, parameters[name])
-            if compressor == "auto":
-                self.limits.coarsest.setdefault(name, self.limits.first)
-                self._forget_plans()
+        if new := parameters.keys() - self.known:
+            self.known |= new
+            compressors = {name: self.setting.compressor_of(name, parameters[name]) for name in new}
+            self.limits.admit([name for name, each in compressors.items() if each == "auto"])
+            self._forget_plans()
 
     def _apply(self, shares: Mapping[str, Share]) -> None:
         """Moves the tensors of `auto` between levels, and warns about the errors of others."""
         limits, compressors = self.limits, self.audit.compressors
+        own, named = {}, {}
         for name, share in shares.items():
             self.findings.add(name, share.error, share.lost)
-        own = {name: each for name, each in shares.items() if name in limits.coarsest}
+            # After a resume, a new rule may name the compressor of a tensor that has a limit.
+            if name in limits.coarsest and compressors[name] in limits.levels:
+                own[name] = share
+            else:
+                named[name] = share
         if limits.update(own, compressors, self.audit.steps):
             self._forget_plans()
-        if any(harm(each, compressors[name]) for name, each in own.items()):
+        if limits.is_harmed:
             self.audit.hurry()
         self.findings.flagged.update(limits.moved)
-        named = {}
-        for name in shares.keys() - own.keys():
-            errs = compressors[name] not in FAR_OFF and harm(shares[name])
-            self.strikes[name] = self.strikes.get(name, 0) + 1 if errs else 0
-            if self.strikes[name] == WINDOWS:
-                self.findings.flagged[name], named[name] = compressors[name], shares[name]
-        self._propose_rules(dict(sorted(named.items())))
-
-    def _propose_rules(self, shares: Mapping[str, Share]) -> None:
-        """Logs compress.rules that keep these tensors exact: first as a warning, then as notes."""
-        # Among many tensors, a wildcard stands for the number of a layer.
-        names = [re.sub(LAYER_NUMBER, "*", each) if len(shares) > 4 else each for each in shares]
-        is_known = self.setting._replace(rules=self.cure).ruled
-        if new := {name: "none" for name, tensor in zip(names, shares) if not is_known(tensor)}:
-            level, self.cure = "note" if self.cure else "warning", [*self.cure, *new.items()]
-            pairs = *self.cure, *self.setting.rules
-            rules = json.dumps([f"{pattern}={name}" for pattern, name in pairs])
-            self.say(
-                f"{level}: {self.setting.label} loses small gradients of {listing(shares)}: "
-                f"{harm(next(iter(shares.values())))}. To avoid that, use "
-                f"--set 'compress.rules={rules}', or compress.name=auto"
-            )
+        if named:
+            for name in self.advice.update(named, compressors):
+                self.findings.flagged[name] = compressors[name]

@@ -2,13 +2,14 @@
 
 An *audit* covers one step. Its sample takes an all-reduce of its own, so that a fault of the
 exchange cannot reach it. The sums are read some steps later, so that the host does not wait.
+comm/compress/audit/sample.h describes their layout, and reads them.
 """
 
 from __future__ import annotations
 
-import math
+import functools
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -19,9 +20,8 @@ from ..group import Group
 from ..reduction import Reduction, Sum
 from ..torch_private import foreach_norm
 
-VALUES = 128  # of each tensor
-HASH_BITS, HASH_MODULUS = 20, 1_000_003  # a prime that fits into those bits
-SMALLEST = 1e-18  # below this, the squares in a norm underflow
+VALUES = 128  # kSampledValues
+HASH_BITS, HASH_MODULUS = 20, 1_000_003  # kHashBits, and a prime that fits into them
 
 # Starts to sum a tensor over the ranks in place, and returns a handle with wait(), or None.
 AllReduce = Callable[[Tensor], Any]
@@ -41,6 +41,7 @@ def _new(tensors: Mapping[str, Tensor], known: Mapping[str, object]) -> dict[str
     return {name: real(each.resolve_conj()) for name, each in tensors.items() if name not in known}
 
 
+@functools.cache
 def _underflow(dtype: torch.dtype) -> float:
     """Returns an error that the type itself can cause near zero: four of its smallest steps."""
     return 4 * torch.finfo(dtype).tiny * torch.finfo(dtype).eps
@@ -61,29 +62,14 @@ class Places:
         return self.by_size[size]
 
 
-class Measurement(NamedTuple):
-    """The result of an audit in float64, with a row for each tensor.
-
-    Each row is in units of its tensor's root mean square, so the loss scale does not matter.
-    """
-
-    exact: Tensor  # the sample of the true result
-    decoded: Tensor
-    scale: Tensor  # the mean square of the ranks' parts or of their result, whichever is larger
-    resolution: Tensor  # the squared error that the gradient's own type can cause
-    is_empty: Tensor  # all of the tensor has become zero
-    flag: bool  # that of any rank
-
-
 class Sample:
     """The values of one audit. With a `shard`, a rank decodes only that part of each tensor."""
 
-    def __init__(self, places: Places, ranks: int, shard: int | None, step: int) -> None:
-        self.places, self.ranks, self.shard, self.step = places, ranks, shard, step
+    def __init__(self, places: Places, shard: int | None) -> None:
+        self.places, self.shard = places, shard
         self.inputs: dict[str, tuple[Tensor, Tensor, int]] = {}  # the sample, norm and size
         self.outputs: dict[str, tuple[Tensor, Tensor, float]] = {}  # the sample, norm and factor
         self.work: Any = None
-        self.ends_window = False
         self.arrival: Any = None  # the event after the copy from a GPU
 
     def before(self, gradients: Mapping[str, Tensor], sizes: Mapping[str, int]) -> None:
@@ -118,6 +104,11 @@ class Sample:
         self.sums = torch.cat([flags, bits.float(), squares, torch.cat(own).float(), results])
         self.work = all_reduce(self.sums[: -len(results)] if self.shard is None else self.sums)
 
+    @property
+    def is_on_gpu(self) -> bool:
+        """Returns whether the sums of start() have not been fetched from a GPU yet."""
+        return self.sums.is_cuda
+
     def fetch(self) -> None:
         """Enqueues the copy of the sums to the host."""
         if self.work is not None:
@@ -128,27 +119,16 @@ class Sample:
             self.sums = self.sums.to("cpu", non_blocking=True)
             self.arrival = stream.record_event()
 
-    def read(self) -> Measurement | None:
-        """Returns the result, which is the same on all ranks, or None if the replicas differ."""
+    def read(self) -> Tensor:
+        """Waits for the sums, and returns them as contiguous float32 values on the host."""
         self.fetch()
         if self.arrival is not None and not self.arrival.query():
             self.arrival.synchronize()
-        count = len(self.outputs)
-        parts = self.sums.cpu().double().split([1, HASH_BITS, count, count, *[count * VALUES] * 2])
-        flags, bits, own_squares, squares, exact, decoded = parts
-        if self.shard is None and (bits % self.ranks).any():  # their hashes differ
-            return None
-        constants = [
-            (self.inputs[name][2], factor, _underflow(each.dtype))
+        return self.sums.cpu()
+
+    def tensors(self) -> list[tuple[str, int, float, float]]:
+        """Returns the fields of a SampledTensor for each tensor, in the order of the sums."""
+        return [
+            (name, self.inputs[name][2], float(factor), _underflow(each.dtype))
             for name, (each, _, factor) in self.outputs.items()
         ]
-        sizes, factors, steps = bits.new_tensor(constants).T
-        copies = self.ranks if self.shard is None else 1
-        scale = torch.maximum(own_squares * factors**2, squares / copies) / sizes
-        exact = exact.view(count, VALUES) * factors[:, None]
-        resolution = steps.clamp(min=SMALLEST) ** 2
-        scale = torch.maximum(scale, exact.square().mean(1)) + resolution
-        units = scale.where(scale.isfinite(), math.nan).sqrt()[:, None]
-        is_empty = (squares == 0) & exact.any(1)
-        samples = exact / units, decoded.view_as(exact) / units
-        return Measurement(*samples, scale, resolution / scale, is_empty, bool(flags))
