@@ -37,6 +37,8 @@ lockstep_library(
           failure/stacks.cpp
           failure/survey.cpp
           failure/symbols.cpp
+          ledger/step_traffic.cpp
+          ledger/traffic_ledger.cpp
           link_text.cpp
           traffic_log.cpp
           forecast/measured_link.cpp

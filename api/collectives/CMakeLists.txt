@@ -7,5 +7,6 @@ lockstep_sources(
           launch_order.cpp
           script_audit.cpp
           script_codecs.cpp
+          script_ledger.cpp
           script_settings.cpp
   LINKS MPI::MPI_CXX nlohmann_json::nlohmann_json)

@@ -1,0 +1,182 @@
+// The ledger of a script's bytes, on given steps.
+#include <gtest/gtest.h>
+
+#include <atomic>
+#include <thread>
+
+#include "comm/ledger/traffic_ledger.h"
+
+namespace lockstep::comm::ledger_test {
+namespace {
+
+using Step = TrafficLedger::Step;
+using Entries = std::vector<TrafficLedger::EntryId>;
+using Sizes = std::map<std::string, double>;
+
+/// Runs equal steps in which these sources send exact bytes.
+void run(TrafficLedger& ledger, int steps, const Sizes& sizes, Step step = Step::counted) {
+  for (int i = 0; i < steps; ++i) {
+    for (const auto& [source, bytes] : sizes) ledger.add("gradients", source, {bytes, bytes});
+    ledger.end_step(step);
+  }
+}
+
+Sizes sent(const TrafficLedger& ledger) {
+  Sizes sizes;
+  const StepTraffic traffic = ledger.traffic();
+  for (const SourceTraffic& each : traffic.sources()) sizes[each.source] = each.sent_bytes;
+  return sizes;
+}
+
+TEST(TrafficLedger, a_source_counts_from_its_second_step_until_it_ceases) {
+  TrafficLedger ledger;
+  run(ledger, 1, {{"a", 8}, {"b", 4}, {"once", 100}});
+  EXPECT_EQ(sent(ledger), Sizes());
+  EXPECT_EQ(ledger.recurring_entries(), Entries());
+  run(ledger, 1, {{"a", 8}, {"b", 4}});
+  EXPECT_EQ(sent(ledger), Sizes({{"a", 8}, {"b", 4}}));
+  run(ledger, 1, {}, Step::not_counted);
+  run(ledger, 1, {{"a", 8}});
+  EXPECT_EQ(sent(ledger), Sizes({{"a", 8}}));
+}
+
+TEST(TrafficLedger, a_source_has_the_median_of_its_last_three_steps) {
+  TrafficLedger ledger;
+  run(ledger, 1, {{"a", 1}});
+  for (const auto& [bytes, median] : {std::pair(100, 1), {7, 7}, {9, 9}, {2, 7}}) {
+    run(ledger, 1, {{"a", bytes}});
+    EXPECT_EQ(sent(ledger).at("a"), median);
+  }
+}
+
+TEST(TrafficLedger, a_periodic_source_is_spread_over_its_steps) {
+  TrafficLedger ledger;
+  for (int period = 0; period < 2; ++period) {
+    run(ledger, 1, {{"a", 1}, {"rare", 40}});
+    run(ledger, 3, {{"a", 1}});
+  }
+  EXPECT_EQ(sent(ledger).at("rare"), 10);
+  EXPECT_EQ(ledger.traffic().sources().at(0).exact_bytes, 10);
+
+  // Single counted steps show neither its absence nor another period.
+  for (const Sizes& sizes : {Sizes{{"a", 1}}, Sizes{{"a", 1}, {"rare", 40}}}) {
+    run(ledger, 20, {}, Step::not_counted);
+    run(ledger, 1, sizes);
+    EXPECT_EQ(sent(ledger).at("rare"), 10);
+  }
+  run(ledger, 4, {{"a", 1}});
+  EXPECT_FALSE(sent(ledger).contains("rare"));
+}
+
+TEST(TrafficLedger, steps_that_are_not_counted_or_have_no_bytes_change_nothing) {
+  TrafficLedger ledger;
+  run(ledger, 2, {{"a", 8}});
+  run(ledger, 3, {{"b", 0}});
+  run(ledger, 3, {{"b", 5}}, Step::not_counted);
+  EXPECT_EQ(sent(ledger), Sizes({{"a", 8}}));
+}
+
+TEST(TrafficLedger, an_entry_can_change_after_its_step_until_it_is_dropped) {
+  TrafficLedger ledger;
+  Entries entries;
+  for (int step = 0; step < 4; ++step) {
+    entries.push_back(ledger.add("weights", "a", {.exact = 60}));
+    EXPECT_EQ(ledger.add("weights", "a", {.exact = 40}), entries.back());
+    EXPECT_EQ(ledger.end_step(Step::counted), step < 3 ? Entries() : Entries{entries.front()});
+  }
+  EXPECT_EQ(ledger.recurring_entries(), Entries(entries.begin() + 1, entries.end()));
+  for (const TrafficLedger::EntryId entry : entries) {
+    ledger.add_counted(entry, 50);
+    ledger.set_share(entry, 0.5);
+  }
+  EXPECT_EQ(ledger.traffic().share(), 0.25);
+  const Entries ignored{ledger.add("weights", "a", {.exact = 1})};
+  EXPECT_EQ(ledger.end_step(Step::not_counted), ignored);
+}
+
+TEST(TrafficLedger, news_follow_only_a_change_of_over_a_tenth) {
+  TrafficLedger ledger;
+  const auto news_at = [&](double counted) {
+    for (int step = 0; step < 3; ++step) {
+      ledger.add("gradients", "DDP", {.exact = 1e7, .counted = counted});
+      ledger.end_step(Step::counted);
+    }
+    return ledger.news("int4");
+  };
+  EXPECT_EQ(ledger.news("int4"), "");
+  EXPECT_FALSE(ledger.has_reported());
+  EXPECT_EQ(news_at(1.234e6), "int4 sends 12.3 % of the bytes of an exact step: gradients 1.23 MB (DDP)");
+  EXPECT_TRUE(ledger.has_reported());
+  EXPECT_EQ(news_at(1.35e6), "");
+  EXPECT_NE(news_at(1.4e6), "");
+}
+
+TEST(TrafficLedger, equal_sources_keep_the_order_of_their_first_calls) {
+  TrafficLedger ledger;
+  for (int step = 0; step < 2; ++step) {
+    for (const char* source : {"b", "c", "a"}) ledger.add("other", source, {1, 1});
+    ledger.end_step(Step::counted);
+  }
+  EXPECT_EQ(ledger.traffic().text(), "other 3 bytes (largest: b)");
+}
+
+TEST(TrafficLedger, threads_add_and_read_at_once_and_lose_no_bytes) {
+  constexpr int kThreads = 4, kCalls = 200;
+  TrafficLedger ledger;
+  for (int step = 0; step < 3; ++step) {
+    std::vector<std::jthread> threads;
+    for (int thread = 0; thread < kThreads; ++thread) {
+      threads.emplace_back([&] {
+        for (int call = 0; call < kCalls; ++call) {
+          const TrafficLedger::EntryId entry = ledger.add("gradients", "a", {.exact = 4});
+          ledger.add_counted(entry, 2);
+          ledger.set_share(entry, 0.5);
+          EXPECT_LE(ledger.traffic().share(), 0.25);
+        }
+      });
+    }
+    threads.clear();
+    ledger.end_step(Step::counted);
+  }
+  EXPECT_EQ(sent(ledger).at("a"), kThreads * kCalls);
+}
+
+TEST(TrafficLedger, a_thread_may_change_entries_while_steps_end) {
+  TrafficLedger ledger;
+  std::atomic<TrafficLedger::EntryId> latest = ledger.add("gradients", "a", {});
+  std::jthread transfers([&] {
+    for (int call = 0; call < 500; ++call) {
+      ledger.add_counted(latest, 1);
+      ledger.set_share(latest, 0.5);
+      static_cast<void>(ledger.news("int4"));
+    }
+  });
+  for (int step = 0; step < 500; ++step) {
+    latest = ledger.add("gradients", "a", {.exact = 4});
+    ledger.end_step(Step::counted);
+    EXPECT_EQ(ledger.recurring_entries().empty(), step == 0);
+    static_cast<void>(ledger.has_reported());
+  }
+  transfers.join();
+  EXPECT_EQ(ledger.traffic().sources().at(0).exact_bytes, 4);
+}
+
+TEST(StepTraffic, lists_the_kinds_that_matter_with_their_largest_source) {
+  const StepTraffic traffic({{"weights", "gather", 0, 5e12},
+                             {"other", "loss", 0, 4},
+                             {"gradients", "DDP", 0, 3e12},
+                             {"gradients", "own", 0, 4e12}});
+  EXPECT_EQ(traffic.text(), "gradients 7e+03 GB (largest: own), weights 5e+03 GB (gather)");
+  EXPECT_EQ(traffic.sources().front().source, "gather");
+  EXPECT_EQ(traffic.share(), 0);
+  EXPECT_EQ(StepTraffic({{"other", "a", 1, 0}}).text(), "other 0 bytes (a)");
+}
+
+TEST(StepTraffic, a_source_is_the_only_one_if_the_others_are_negligible) {
+  EXPECT_TRUE(StepTraffic({}).is_only("a"));
+  EXPECT_TRUE(StepTraffic({{"gradients", "a", 0, 99}, {"other", "b", 0, 1}}).is_only("a"));
+  EXPECT_FALSE(StepTraffic({{"gradients", "a", 0, 97}, {"other", "b", 0, 3}}).is_only("a"));
+}
+
+}  // namespace
+}  // namespace lockstep::comm::ledger_test
