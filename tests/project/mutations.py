@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""mutations.py [controller] [audit]: disables each condition of `auto`'s controller and of the
-audit in turn, and fails if the tests still pass without one. Run it in the top directory.
+"""mutations.py [controller] [audit] [ledger] [sampling]: disables each condition of these parts in
+turn, and fails if the tests still pass without one. Run it in the top directory.
 
-A condition is the test of a branch, or an operand of `and` or `or`. The controller needs g++,
-GoogleTest and fmt, and the audit PyTorch.
+A condition is the test of a branch, or an operand of `and` or `or`. The first three parts are C++,
+and need g++, GoogleTest, fmt and nlohmann/json. `sampling` is the Python side of the audit, and
+needs PyTorch and the build of $LOCKSTEP_PROGRAM.
 """
 
 from __future__ import annotations
@@ -18,13 +19,38 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
-CONTROLLER = Path("comm/compress/auto/auto_choice.cpp")
-COMPARISON = CONTROLLER.with_name("level_comparison.cpp")
-COMPILE = ["g++", "-std=c++23", "-I.", "-O1", "-D_GLIBCXX_ASSERTIONS", "-DSPDLOG_FMT_EXTERNAL"]
-COMPILE += ["-DFMT_SHARED"]
+COMPILE = ["g++", "-std=c++23", "-I.", "-D_GLIBCXX_ASSERTIONS", "-DSPDLOG_FMT_EXTERNAL"]
+COMPILE += ["-DFMT_SHARED", "-w"]
+COMPILE += ["-ffunction-sections", "-Wl,--gc-sections"]  # a helper's other functions need not link
 AUDIT = "audit", "limits", "levels"  # each imports the earlier ones
 BOUNDARY = re.compile(r"&&|\|\||[;?,{}]|\s(:|\+?=)\s|\breturn\b")
+
+
+class CppPart(NamedTuple):
+    """Patterns of files, and the optimisation with which their mutants are tested soonest."""
+
+    mutated: str
+    tests: str
+    helpers: str = ""
+    optimisation: str = "-O0"
+
+
+CPP_PARTS = {
+    "controller": CppPart(
+        "comm/compress/auto/auto_choice.cpp",
+        "tests/comm/compress/auto_choice*_test.cpp",
+        "comm/compress/auto/level_comparison.cpp",
+        "-O1",
+    ),
+    "audit": CppPart(
+        "comm/compress/audit/*.cpp",
+        "tests/comm/compress/audit*_test.cpp",
+        "comm/compress/rules.cpp",
+    ),
+    "ledger": CppPart("comm/ledger/*.cpp", "tests/comm/ledger_test.cpp"),
+}
 
 
 def operand(code: str, start: int, direction: int) -> slice:
@@ -53,19 +79,28 @@ def cpp_mutants(source: str) -> Iterator[tuple[str, str]]:
         yield " ".join(source[start:stop].split()), f"{source[:start]} {value} {source[stop:]}"
 
 
-def controller() -> Iterator[tuple[str, bool]]:
-    """Yields each condition, and whether the tests pass without it."""
+def cpp_conditions(part: CppPart) -> Iterator[tuple[str, bool]]:
+    """Yields "" and each condition, with whether the tests pass without it."""
+    command = [*COMPILE, part.optimisation]
+    patterns = filter(None, (part.mutated, part.tests, part.helpers))
+    files = [file for pattern in patterns for file in sorted(Path().glob(pattern))]
     with tempfile.TemporaryDirectory() as directory:
-        tests, mutant, program = (f"{directory}/{each}" for each in ("t.o", "mutant.cpp", "test"))
-        files = Path("tests/comm/compress").glob("auto_choice*_test.cpp")
-        subprocess.run([*COMPILE, "-r", *files, COMPARISON, "-o", tests], check=True)
-        source = CONTROLLER.read_text()
-        for text, code in [("", source), *cpp_mutants(source)]:
-            Path(mutant).write_text(code)
-            link = [tests, mutant, "-lgtest", "-lgtest_main", "-lfmt", "-o", program]
-            subprocess.run([*COMPILE, "-w", *link], check=True)
+        mutant, program = Path(directory, "mutant.cpp"), Path(directory, "test")
+        objects = {file: Path(directory, file.stem + ".o") for file in files}
+        for file, output in objects.items():
+            subprocess.run([*command, "-c", file, "-o", output], check=True)
+
+        def passes(inputs: dict[Path, Path]) -> bool:
+            link = [*inputs.values(), "-lgtest", "-lgtest_main", "-lfmt", "-o", program]
+            subprocess.run([*command, *link], check=True)
             test = subprocess.run([program, "--gtest_fail_fast"], capture_output=True)
-            yield text, test.returncode == 0
+            return test.returncode == 0
+
+        yield "", passes(objects)
+        for file in sorted(Path().glob(part.mutated)):
+            for text, code in cpp_mutants(file.read_text()):
+                mutant.write_text(code)
+                yield f"{file.name}: {text}", passes({**objects, file: mutant})
 
 
 def python_mutants(tree: ast.Module) -> Iterator[tuple[str, ast.Module]]:
@@ -104,9 +139,11 @@ def passes_with(module: str, tree: ast.Module) -> bool:
         os._exit(1)
 
 
-def audit() -> Iterator[tuple[str, bool]]:
+def sampling() -> Iterator[tuple[str, bool]]:
     """Yields each condition, and whether the tests pass without it."""
-    sys.path[:0] = "python", "tests/torch"
+    sys.path.insert(0, "tests/torch")
+    build = importlib.import_module("conftest").PROGRAM.parent
+    sys.path.insert(0, str(build / "share/lockstep/python"))
     importlib.import_module("torch").set_num_threads(1)
     importlib.import_module("lockstep._base.audit.sampling")
     yield "", passes_with("", ast.Module([], []))
@@ -118,8 +155,8 @@ def audit() -> Iterator[tuple[str, bool]]:
 
 if __name__ == "__main__":
     failed = False
-    for part in sys.argv[1:] or ["controller", "audit"]:
-        results = {"controller": controller, "audit": audit}[part]()
+    for part in sys.argv[1:] or [*CPP_PARTS, "sampling"]:
+        results = sampling() if part == "sampling" else cpp_conditions(CPP_PARTS[part])
         if not next(results)[1]:
             sys.exit(f"the tests of the {part} fail as it is")
         count = 0
