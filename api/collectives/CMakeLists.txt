@@ -5,7 +5,9 @@ lockstep_sources(
           functions.cpp
           gradient_exchange.cpp
           launch_order.cpp
+          script_audit.cpp
           script_codecs.cpp
           script_lanes.cpp
+          script_ledger.cpp
           script_settings.cpp
   LINKS MPI::MPI_CXX nlohmann_json::nlohmann_json)
