@@ -1,6 +1,5 @@
 // What the Python package asks about the settings of its communication. Each reply is JSON, and is valid
 // until this thread's next call.
-#include <algorithm>
 #include <memory>
 #include <nlohmann/json.hpp>
 #include <utility>
@@ -80,16 +79,15 @@ extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks
 }
 
 /// For python/lockstep/_base/auto_compression.py. Passes the "steps", "probes" and "levels" of a JSON request
-/// to
-/// `*choice`, which it creates if that is not at the request's "level". Without a request, it frees it.
+/// to `*choice`, which it creates if that is not at the request's "level", an index into those levels. Without
+/// a request, it frees it.
 extern "C" int lockstep_private_choose_compressor(comm::AutoChoice** choice, const char* request,
                                                   const char** json) {
   return guarded([&] {
     std::unique_ptr<comm::AutoChoice> own(std::exchange(*choice, nullptr));
     if (request == nullptr) return;
     const auto asked = nlohmann::json::parse(request);
-    const auto level = static_cast<std::size_t>(
-        std::ranges::find(comm::kAutoLevels, asked["level"].get<std::string>()) - comm::kAutoLevels.begin());
+    const auto level = asked["level"].get<std::size_t>();
     if (own == nullptr || own->level() != level) own = std::make_unique<comm::AutoChoice>(level);
     for (const auto& each : asked["steps"])
       own->add(comm::StepTime{each["step_s"], each["wait_s"], each["hidden_s"], each["last_share"],
@@ -101,7 +99,7 @@ extern "C" int lockstep_private_choose_compressor(comm::AutoChoice** choice, con
     for (const auto& each : asked["levels"]) levels.push_back(level_in(each));
     const comm::AutoDecision decision = own->decide(levels);
     *choice = own.release();
-    reply_with({{"level", comm::kAutoLevels.at(decision.level)},
+    reply_with({{"level", decision.level},
                 {"probe_share", decision.probe_share},
                 {"steps", decision.steps},
                 {"parts", decision.parts},

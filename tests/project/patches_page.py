@@ -17,7 +17,7 @@ PAGE = """\
 
 If a script behaves differently than under torchrun, try `--measure off`, and then look for the cause on this page.
 `lockstep run` replaces these attributes of PyTorch and Python in the script's process, where PyTorch has no hook. It also registers
-global hooks before and after optimizer steps, and [its own backend](python.md#cpu-collectives) for Gloo process groups.
+global hooks before and after optimizer steps, kernels on the operators of [collectives](traffic.md), and [its own backend](python.md#cpu-collectives) for Gloo process groups.
 `lockstep check` replaces a few more during its launches, to observe forward passes and what the script restores.
 
 ## To supervise the script

@@ -45,11 +45,12 @@ class Choice:
     """
 
     def __init__(
-        self, setting: str, group: Deciders, probe: AllReduce, announce: Callable[[str], None]
+        self, setting: str, group: Deciders, probe: AllReduce, announce: Callable[[str], None], names: Sequence[str] = LEVELS
     ) -> None:
         """Under `auto`, this is collective, and `group` is a connection of its own to all ranks of
         the model. On its first rank, `announce` gets a sentence on each change, once the new wait
-        is known."""
+        is known. The levels have `names`, of which the first is "none"."""
+        self.names = names
         self.group, self.probe, self.announce = group, probe, announce
         self.clock = StepClock(is_on=setting == "auto")
         self.name = "none" if self.clock.is_on else setting
@@ -118,14 +119,14 @@ class Choice:
         decision = torch.zeros(5, **ON_HOST)  # only the first rank fills it, so the sum is its own
         if rank == 0:
             name, *others = self._decide(list(zip(ended, times[:, 1:].unbind(1))), costs)
-            decision = decision.new_tensor([LEVELS.index(name), *others, self.reply["parts"]])
+            decision = decision.new_tensor([self.names.index(name), *others, self.reply["parts"]])
         level, share, steps, is_steady, parts = (yield from self._sum(decision)).tolist()
         if self.is_overruled:
             self.due = self.steps + 1
             return
-        self.has_moved = self.has_moved or LEVELS[int(level)] != self.name
-        if LEVELS[int(level)] != self.name or not self.parts:  # each change builds a new exchange
-            self.name, self.parts = LEVELS[int(level)], int(parts)
+        self.has_moved = self.has_moved or self.names[int(level)] != self.name
+        if self.names[int(level)] != self.name or not self.parts:  # each change builds a new exchange
+            self.name, self.parts = self.names[int(level)], int(parts)
         self.due, self.is_settled = self.steps + int(steps), self.is_settled or bool(is_steady)
         if share:
             self.has_probed = True
@@ -145,11 +146,12 @@ class Choice:
                 probes.append({**dict(least), **step.probe, "ranks": len(times)})
         # The costs of the other levels take time to measure.
         levels = costs() if self.has_probed or self.name != "none" else EXACT
-        request = {"level": self.name, "steps": steps, "probes": probes, "levels": levels}
+        level = self.names.index(self.name)
+        request = {"level": level, "steps": steps, "probes": probes, "levels": levels}
         self.reply = reply = ask_private(
             "choose_compressor", byref(self.handle), json.dumps(request).encode()
         )
-        if reply["level"] != self.name:
+        if reply["level"] != level:
             # Neither the first steps nor the turns within a trial are a selection.
             if self.has_changed and not reply["is_trying"]:
                 self.flush()
@@ -157,7 +159,7 @@ class Choice:
         self.note = reply["note"]
         if reply["is_steady"]:
             self.flush()
-        return reply["level"], reply["probe_share"], reply["steps"], reply["is_steady"]
+        return self.names[reply["level"]], reply["probe_share"], reply["steps"], reply["is_steady"]
 
     def follow(self, name: str) -> None:
         """Takes the level that another exchange has selected. All ranks call it at the same step."""

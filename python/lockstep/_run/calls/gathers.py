@@ -26,7 +26,7 @@ from .ledger import KEPT_STEPS
 from .links import HostLink, Link, ScriptLink
 
 SETTING = "collectives.lossless"
-ON = "int8"  # the controller's second level
+ON = "differences"  # the name of the controller's second level
 USUAL_SHARE = 0.3  # of the bytes, until it is measured; that of bf16 weights in pretraining
 MEMORY_SHARE = 0.5  # of a node's free memory; the rest is for the script's checkpoints and loaders
 FILLING_ROUNDS = 2  # in which there may be no copy yet
@@ -68,7 +68,7 @@ class Gathers(Lane):
         self.link: Link = kind(self.context, self.members, self.hosts)
         self.copies = Copies(self.link, self.group.rank(), self.hosts)
         setting = "auto" if self.context.options.lossless == "auto" else ON
-        self.choice = Choice(setting, self.link.deciders, self._probe, lambda _: None)
+        self.choice = Choice(setting, self.link.deciders, self._probe, lambda _: None, ("none", ON))
         self.context.gathers.append(self)
         self.context.has_gathered = True
         self._find_room()

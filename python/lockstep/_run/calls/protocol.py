@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import enum
-import functools
 import weakref
 from collections.abc import Sequence
 from ctypes import c_int64, c_void_p
 from typing import Any
 
-from ..._base.library import library
+from ..._base.native import private_function
 
 NO_SITE = -1  # kNoSite
 NO_DOUBT = 0, 0, 0  # the Ballot of a member that has found the expected site
@@ -24,11 +23,8 @@ class Duty(enum.IntEnum):
     END = 3
 
 
-@functools.cache
 def _function(name: str) -> Any:
-    function = getattr(library(), f"lockstep_private_lane_{name}")
-    function.restype = c_int64
-    return function
+    return private_function(f"lane_{name}", c_int64)
 
 
 def _array(values: Sequence[int]) -> Any:

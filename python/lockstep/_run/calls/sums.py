@@ -96,6 +96,7 @@ class Sums(Lane):
         self.values = self.site_values = 0  # in this round, and those of them that are in segments
         self.last = torch.empty(0)  # has the type and the device of the latest call
         self.last_step = 0
+        self.has_warned = False
 
     @property
     def is_observing(self) -> bool:
@@ -270,6 +271,12 @@ class Sums(Lane):
         if not (segments := self._compressed(number)):
             return False
         rounded, is_split = RoundedSum(call, average, segments), 0 < tally[0] < len(self.ranks)
+        if call.device.type == "cuda" and is_split and not self.has_warned:
+            self.has_warned = True
+            self.context.directory.print(
+                f"warning: rank {dist.get_rank()} has not found its usual gradients in one "
+                f"{self.collective}, which stays compressed because other ranks have found theirs"
+            )
         if call.device.type == "cuda" or (doubts and not is_split):
             rounded.run()
         elif doubts:
