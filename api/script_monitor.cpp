@@ -7,7 +7,9 @@
 
 #include "api/call.h"
 #include "core/system/launcher.h"
+#include "core/system/output.h"
 #include "job/bottleneck/monitor.h"
+#include "job/files/run_file_names.h"
 #include "job/report/json_fields.h"
 
 namespace lockstep::api {
@@ -46,8 +48,17 @@ class ScriptMonitor {
       status.samples_per_s = 1e3 * samples.get<double>() / status.step_ms;
     Json reply = request.value("last", false) ? conclude(status, facts)
                                               : Json{{"line", monitor_.announce(status.verdict)}};
-    trainer::write_status(directory_, status);  // a full disk must not end the training
+    write(status, request.at("status").at("earlier_steps"));
     return reply;
+  }
+
+  /// Replaces status.json, which for a script has one more field than write_status() writes.
+  void write(const trainer::LiveStatus& status, std::int64_t earlier_steps) const {
+    Json fields = trainer::JsonFields::write(status);
+    fields["earlier_steps"] = earlier_steps;
+    const std::string text = fields.dump(-1, ' ', false, Json::error_handler_t::replace) + "\n";
+    // A full disk must not end the training.
+    static_cast<void>(replace_file(directory_ + "/" + trainer::kStatusFile, text));
   }
 
   static trainer::JobFacts facts_in(const Json& request) {

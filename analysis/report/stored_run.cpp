@@ -68,6 +68,9 @@ StoredRun read_stored_run(const std::string& directory) {
         summary.is_object())
       fields.update(summary);
     trainer::JsonFields::read(fields, run.script.emplace());
+    const auto status = trainer::read_json_file(directory + "/" + trainer::kStatusFile);
+    if (status.contains("earlier_steps"))
+      trainer::JsonFields::read(status.at("earlier_steps"), run.earlier_steps);
   }
   run.restarts = std::max<std::int64_t>(run.restarts, 0);
   return run;

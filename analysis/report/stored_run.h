@@ -29,6 +29,8 @@ struct StoredRun {
   trainer::LiveStatus status;
   std::optional<ScriptRecord> script;  ///< empty for `lockstep train`
   std::int64_t restarts = 0;           ///< the number of launches after the first
+  /// The steps of a script's training before its last launch, if it has resumed from a known step.
+  std::int64_t earlier_steps = 0;
 };
 
 /// Returns whether training, or a Slurm job for it, has started in `directory`.

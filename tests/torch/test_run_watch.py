@@ -264,3 +264,32 @@ def test_real_run(scripts, watch):
     assert re.search(
         rf"Run +done.*2 ranks(?s:.*)step 12\b(?s:.*)Loss +{loss}\b(?s:.*)1 restart\b", screen
     )
+
+
+def test_resumed_script_counts_steps_from_the_start_of_the_training(scripts, watch):
+    saving = """
+    done = torch.load(sys.argv[1])["step"] if sys.argv[1:] else 0
+    os.makedirs("out", exist_ok=True)
+    for _ in range(10):
+        step()
+    state = dict(model=net.state_dict(), optimizer=optimizer.state_dict(), step=done + 10)
+    torch.save(state, "out/last.pt")
+    step(), step()
+    """
+    scripts.write(DDP_SCRIPT, saving)
+    options = "--checkpoints=out", "--on-restart={checkpoint}"
+    scripts.run(*options)
+    assert re.search(r"Progress +step 12 of this launch(?s:.*)Checkpoint +step 10 ", watch("run"))
+    scripts.run(*options)
+    assert re.search(r"Progress +step 22\n(?s:.*)Checkpoint +step 20 ", watch("run"))
+    assert "step 22 of 44 (50 %)" in watch("run", "--total-steps=44")
+    assert scripts.read(".usage/node-0.json")["last"]["step"] == 22
+
+
+@pytest.mark.parametrize("step", [0, 1000])
+def test_earlier_steps_are_added_only_to_those_of_the_resumed_launch(watch, tmp_path, step):
+    generate(tmp_path / "run", ranks=2)
+    status = json.loads((file := tmp_path / "run/status.json").read_text())
+    file.write_text(json.dumps(dict(status, step=step, earlier_steps=1000)))
+    rows = re.findall(r"Progress +(.*%\))", watch("run"))
+    assert rows == (["step 2000 of 5000 (40 %)"] if step else [])

@@ -8,6 +8,7 @@
 #include <charconv>
 #include <chrono>
 #include <cmath>
+#include <limits>
 
 #include "analysis/report/statistics.h"
 #include "analysis/report/stored_run.h"
@@ -65,7 +66,10 @@ LiveStatus logged_status(const std::string& directory, std::optional<RunEvent>& 
     if (line.event == "checkpoint") status.checkpoint = {.step = line.step, .path = line.path};
     if (line.event == "throughput") batch = line.samples_per_step;
     if (line.event != "step" || line.step < 1) continue;
-    if (line.step <= status.step) status.loss_history.clear();  // a script's next launch
+    if (line.step <= status.step) {  // a script's next launch
+      status.loss_history.clear();
+      evaluation.reset();
+    }
     status.step = line.step;
     status.loss = line.loss;
     if (line.loss && std::isfinite(*line.loss)) status.loss_history.emplace_back(line.step, *line.loss);
@@ -96,6 +100,21 @@ void add_summary(const trainer::RunSummary& summary, RunView& view) {
   if (summary.samples_per_s > 0) status.samples_per_s = summary.samples_per_s;
   if (summary.step_ms.median > 0) status.step_ms = summary.step_ms.median;
   if (std::isfinite(summary.phases_ms.other)) status.phases_ms = summary.phases_ms;
+}
+
+/// Makes the steps of a script's launch count from the start of the training.
+void add_earlier_steps(std::int64_t earlier_steps, RunView& view) {
+  const auto shift = [&](std::int64_t& step) {
+    // Only a damaged file has a step that would overflow.
+    if (step > 0 && step <= std::numeric_limits<std::int64_t>::max() - earlier_steps) step += earlier_steps;
+  };
+  LiveStatus& status = view.status;
+  shift(status.step);
+  if (status.total_steps) shift(*status.total_steps);
+  if (status.checkpoint) shift(status.checkpoint->step);
+  if (view.evaluation) shift(view.evaluation->step);
+  for (auto& [step, loss] : status.loss_history) shift(step);
+  for (auto& [step, level] : status.compression_levels) shift(step);
 }
 
 /// Returns train.steps of the run's config, or 0.
@@ -147,18 +166,24 @@ RunView read_view(const std::string& directory, std::int64_t total_steps) {
   view.output = last_output(directory);
   view.usage = trainer::read_node_usage(directory);
   const LiveStatus logged = logged_status(directory, view.evaluation);
-  view.status = merged(stored.status, logged);
+  const bool has_resumed = stored.earlier_steps > 0;
+  const bool is_running = view.outcome.status == "running";
+  // Until a resumed script has made a step, the log ends with those of its previous launch.
+  const bool is_log_outdated =
+      has_resumed && stored.status.step == 0 && (is_running || view.outcome.step <= 0);
+  view.status = is_log_outdated ? stored.status : merged(stored.status, logged);
   view.ranks = static_cast<int>(view.status.ranks.size());
   view.of_script = stored.script.has_value();
+  view.counts_per_launch = view.of_script && !has_resumed;
   view.simulated_link = trainer::read_settings(directory)["debug.link"];
   std::erase(view.simulated_link, '"');
   if (stored.script)
     view.name = fmt::format("{}", fmt::join(stored.script->command, " "));
   else if (!view.status.total_steps)
     view.status.total_steps = configured_steps(directory);
-  const bool is_running = view.outcome.status == "running";
   // A launch that runs or has failed has written no summary, so the file is from an earlier launch.
   if (stored.summary && !is_running && view.outcome.status != "failed") add_summary(*stored.summary, view);
+  if (has_resumed) add_earlier_steps(stored.earlier_steps, view);
   if (total_steps > 0) view.status.total_steps = total_steps;
   if (view.status.total_steps < 1) view.status.total_steps.reset();
   view.status.step = std::max<std::int64_t>(view.status.step, 0);

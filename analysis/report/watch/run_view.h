@@ -26,9 +26,11 @@ enum class RunState : std::uint8_t {
 };
 
 struct RunView {
-  std::string directory;   ///< empty while a job has none
-  bool of_script = false;  ///< a script's steps are counted from the start of each launch
-  std::string name;        ///< of the script or model
+  std::string directory;  ///< empty while a job has none
+  bool of_script = false;
+  /// The steps count from the start of the launch, because a script has not resumed from a known step.
+  bool counts_per_launch = false;
+  std::string name;  ///< of the script or model
   RunState state = RunState::starting;
   double now_s = 0;    ///< Unix time
   double quiet_s = 0;  ///< how long it has been stalled or silent

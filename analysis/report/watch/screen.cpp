@@ -140,8 +140,9 @@ class Overview {
       add_line("Progress", line);
     } else {
       const bool wants_eta = view_.state == RunState::running;
-      add("Progress", {{fmt::format("step {}{}", status_.step, view_.of_script ? " of this launch" : "")},
-                       {wants_eta ? "for an ETA, pass --total-steps" : "", Style::dim}});
+      add("Progress",
+          {{fmt::format("step {}{}", status_.step, view_.counts_per_launch ? " of this launch" : "")},
+           {wants_eta ? "for an ETA, pass --total-steps" : "", Style::dim}});
     }
     const double speed = status_.samples_per_s;
     add("Throughput",

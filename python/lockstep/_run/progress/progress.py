@@ -9,6 +9,7 @@ import math
 from torch.optim import Optimizer
 
 from ..._base.group import Group
+from ..._base.messages import training_step
 from ..frameworks import remaining_steps
 from ..observers import Observers
 from ..options import Options
@@ -91,6 +92,7 @@ class Progress:
         """Returns fields of status.json, with the losses since the previous call. Any thread may
         call it."""
         return dict(
+            earlier_steps=training_step(0),
             total_steps=self.total_steps,
             loss=None if self.loss is None else for_json(self.loss),
             loss_history=[self.new_losses.popleft() for _ in range(len(self.new_losses))],

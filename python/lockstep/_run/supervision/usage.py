@@ -16,6 +16,7 @@ from torch.optim import Optimizer
 
 from ..._base import exhaustion
 from ..._base.library import ask_private, call_private
+from ..._base.messages import training_step
 from ..distributed.groups import Groups
 from ..frameworks import saves_on_sigterm
 from ..observers import Observer
@@ -132,7 +133,9 @@ class Usage(Observer):
 
     def _update(self, request: dict[str, object]) -> dict[str, Any]:
         """Passes a request to the monitor, prints its warnings, and returns its reply."""
-        text = json.dumps(dict(request, step=self.directory.step, saves=self.saves)).encode()
+        # Step 0 tells the monitor that the launch is still starting.
+        step = training_step(self.directory.step) if self.directory.step else 0
+        text = json.dumps(dict(request, step=step, saves=self.saves)).encode()
         fields = ask_private("update_usage", self.handle, text)
         for warning in fields["warnings"]:
             self.directory.print(f"warning: {warning}")
