@@ -1,8 +1,11 @@
 #include "job/saves/catalog.h"
 
+#include <fcntl.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 #include <algorithm>
+#include <cerrno>
 #include <ranges>
 #include <tuple>
 #include <utility>
@@ -22,6 +25,19 @@ constexpr std::int64_t kNanoseconds = 1'000'000'000;
 constexpr std::size_t kMostPastFiles = 512;
 
 std::int64_t nanoseconds_of(const timespec& time) { return time.tv_sec * kNanoseconds + time.tv_nsec; }
+
+/// Lets a file survive a power failure, after which it would otherwise look as if the script had removed it.
+void sync_if_possible(const std::filesystem::path& file) {
+  const int descriptor = ::open(file.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+  if (descriptor < 0) return;
+  ::fsync(descriptor);
+  ::close(descriptor);
+}
+
+/// Returns whether an error hides if there is a file at this path, or what it holds.
+bool is_unreadable(const std::filesystem::path& path) {
+  return ::access(path.c_str(), R_OK) != 0 && errno != ENOENT && errno != ENOTDIR;
+}
 
 /// Drops the oldest files beyond kMostPastFiles, except those of saves of which a disk still holds a part.
 void forget_old(std::vector<SavedFile>& files, const std::vector<Inventory>& disks) {
@@ -158,7 +174,8 @@ bool Catalog::refresh(const std::vector<Holding>& listed, bool is_running) {
     if (now && confirm(recorded, *now)) {
       if (!recorded.is_copy) recorded.file.folders = now->file.folders;
       held.emplace(recorded.path, std::move(recorded));
-    } else if (!recorded.is_copy && recorded.file.role != Role::log) {
+    } else if (!recorded.is_copy && recorded.file.role != Role::log &&
+               !is_unreadable(path_of(recorded.path))) {
       inventory_.removed.push_back(std::move(recorded.file));
     }
   }
@@ -195,6 +212,7 @@ void Catalog::hash(const std::set<std::string>& names) {
   for (Holding& each : inventory_.held) {
     if (!each.file.hash.empty() || !names.contains(each.file.name)) continue;
     std::string hash = content_hash(path_of(each.path), is_cancelled_);
+    if (!hash.empty()) sync_if_possible(path_of(each.path));
     if (is_unchanged(each)) each.file.hash = std::move(hash);
   }
 }

@@ -37,7 +37,7 @@ class Catalog {
   /// the role, the link and the launch of a copy. While the script `is_running`, it skips unfinished saves.
   /// Returns whether it has found a new file, finished or not.
   bool refresh(const std::vector<Holding>& listed, bool is_running);
-  /// Hashes the files with these names, unless it has done so before.
+  /// Hashes and syncs the files with these names, unless it has done so before.
   void hash(const std::set<std::string>& names);
   /// Makes all hashing fail at once, or lets it run again. Any thread may call it.
   void cancel(bool is_cancelled) { is_cancelled_ = is_cancelled; }

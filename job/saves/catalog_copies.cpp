@@ -39,6 +39,8 @@ void Catalog::verify(const Arrival& arrival) const {
   const bool is_new = std::filesystem::hard_link_count(partial) == 1;
   if (is_new && file.role != Role::log && content_hash(partial, is_cancelled_) != file.hash)
     throw Error(Fault::checkpoint, native_path(file.name).string() + " has changed while it was copied", "");
+  // Under its name with another time, a copy would be taken for the script's own file after a kill.
+  set_time(partial, file.time_ns);
   sync_path(partial, Fault::checkpoint);
   std::filesystem::permissions(partial, static_cast<std::filesystem::perms>(file.mode & 0777));
 }
@@ -57,10 +59,8 @@ void Catalog::place(const Arrival& arrival,
       folder_times.emplace(folders[level], std::max(time_ns, time_of(folders[level])));
     ::mkdir(folders[level].c_str(), (static_cast<mode_t>(mode) & 0777U) | 0700U);
   }
-  if (file.link.empty())
-    std::filesystem::rename(arrival.partial, target);
-  else
-    std::filesystem::create_symlink(native_path(file.link), target);
+  if (file.link.empty()) return std::filesystem::rename(arrival.partial, target);
+  std::filesystem::create_symlink(native_path(file.link), target);
   set_time(target, file.time_ns);
 }
 
@@ -85,9 +85,15 @@ void Catalog::publish(const std::vector<Arrival>& arrivals, const std::set<std::
     inventory_.held.push_back(each.holding);
     inventory_.held.back().is_copy = true;
   }
-  if (const std::error_code error = write()) throw std::filesystem::filesystem_error("", store_, error);
   std::map<std::filesystem::path, std::int64_t> folder_times;
-  for (const Arrival& each : arrivals) place(each, folder_times);
+  std::size_t placed = 0;
+  try {
+    if (const std::error_code error = write()) throw std::filesystem::filesystem_error("", store_, error);
+    for (; placed < arrivals.size(); ++placed) place(arrivals[placed], folder_times);
+  } catch (const std::filesystem::filesystem_error&) {
+    inventory_.held.resize(first + placed);  // the other disks would count on the rest
+    throw;
+  }
   for (const auto& [folder, time_ns] : folder_times) set_time(folder, time_ns);
   for (Holding& each : inventory_.held | std::views::drop(first))
     each.changed_ns = inspect(each).value_or(each).changed_ns;

@@ -63,7 +63,9 @@ void Keeper::remove(const std::function<bool(const Holding&)>& is_outdated) {
   std::set<std::string> paths;
   for (const Holding& each : catalog_.inventory().held)
     if (expendable.contains(each.path) && is_outdated(each)) paths.insert(each.path);
+  site_.untie_file();
   catalog_.remove(paths);
+  site_.note_place();
 }
 
 const Holding* Keeper::source_of(const std::string& hash) const {
@@ -130,8 +132,10 @@ std::string Keeper::fetch(const std::vector<Order>& orders, const FetchProgress&
   if (failure.empty()) failure = first_failure(transfer(orders, arrivals, on_progress));
   if (failure.empty())
     failure = first_failure(failure_of([&] {
+      site_.untie_file();
       if (!arrivals.empty()) catalog_.publish(arrivals, holdings_->expendable(rank()));
     }));
+  site_.note_place();
   site_.discard_partials();
   return failure;
 }

@@ -47,6 +47,12 @@ bool is_there(const Path& path) {
   return std::filesystem::exists(std::filesystem::symlink_status(path, ignored));
 }
 
+/// Unlike !is_there(), it returns false after an error, such as that of a directory without permissions.
+bool is_certainly_absent(const Path& path) {
+  std::error_code ignored;
+  return std::filesystem::symlink_status(path, ignored).type() == std::filesystem::file_type::not_found;
+}
+
 /// Takes a lock that no forked worker inherits. Returns false if another process keeps it.
 bool lock_for_process(const Path& file) {
   const int descriptor = ::open(file.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
@@ -115,13 +121,18 @@ void Site::open() const {
                 fmt::format("another job is saving to {} on {}", base.string(), this_host()),
                 "give each job its own directory or pattern with --checkpoints");
   discard_partials();
-  if (!is_there(store / kPlaceMarker) || is_there(base)) return;
+  if (!is_there(store / kPlaceMarker) || !is_certainly_absent(base)) return;
   for (const Path& each : directory_entries(store))
     if (each.filename() != kLockName) std::filesystem::remove_all(each, ignored);
 }
 
 void Site::note_place() const {
   if (is_there(base) && !is_there(store / kPlaceMarker)) ::mkdir((store / kPlaceMarker).c_str(), 0700);
+}
+
+void Site::untie_file() const {
+  std::error_code ignored;
+  if (std::filesystem::is_regular_file(base, ignored)) std::filesystem::remove(store / kPlaceMarker, ignored);
 }
 
 Path Site::partial_folder(const Path& target) const {

@@ -30,6 +30,8 @@ struct Site {
   void open() const;
   /// Ties the store to the place, once that exists.
   void note_place() const;
+  /// Undoes that if the place is a single file. Call it before removing a copy, which may be that file.
+  void untie_file() const;
 
   /// Returns a private directory from which a rename leads to `target`. Throws std::filesystem_error.
   [[nodiscard]] std::filesystem::path partial_folder(const std::filesystem::path& target) const;
