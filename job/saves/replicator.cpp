@@ -1,5 +1,6 @@
 #include "job/saves/replicator.h"
 
+#include <spdlog/fmt/fmt.h>
 #include <sys/stat.h>
 
 #include <algorithm>
@@ -10,6 +11,7 @@
 #include <utility>
 
 #include "core/json_text.h"
+#include "job/report/run_status.h"
 
 namespace lockstep::trainer::saves {
 namespace {
@@ -19,6 +21,7 @@ constexpr double kFree_s = 2;     // in addition, so that the first save need no
 constexpr double kProbe_s = 0.1;  // long enough to outlast a burst
 /// A copy that shares the link with the training is taken to get at least this share of it.
 constexpr double kLeastShareOfLink = 0.25;
+constexpr double kLongDelay_s = 60;  // a shorter wait for a replica is not worth a warning
 /// Such files go first, so that they are safe even if the others do not fit.
 constexpr std::int64_t kSmallBytes = 1 << 20;
 
@@ -138,11 +141,25 @@ bool Replicator::goes_on(std::int64_t bytes) {
   return !keeper_.keepers().any(keeper_.catalog().is_cancelled() || (needed_s > 0 && needed_s > credit_s()));
 }
 
+void Replicator::report_delay(std::int64_t bytes) {
+  const double needed_s = static_cast<double>(bytes) / bytes_per_s_;
+  const double wait_s = (needed_s - credit_s()) / kShareOfRun;
+  if (has_reported_delay_ || !result_.name.empty() || wait_s < kLongDelay_s) return;
+  has_reported_delay_ = true;
+  result_.warning = fmt::format(
+      "a replica would fill the link for {:.0f} s, and must wait {} to stay within "
+      "{:.0f} % of the run time",
+      needed_s, duration_text(wait_s), 100 * kShareOfRun);
+}
+
 bool Replicator::replicate(const Seed& seed, std::int64_t most_bytes) {
   SaveManifest manifest = manifest_of(seed, keeper_.holdings());
   if (!is_usable(manifest)) return false;
   const std::int64_t bytes = largest_part(unreplicated(manifest, keeper_.holdings()), most_bytes);
-  if (!goes_on(bytes)) return false;
+  if (!goes_on(bytes)) {
+    report_delay(bytes);
+    return false;
+  }
   std::set<std::string> unhashed;
   for (const Version* each : manifest.members)
     if (each->file.hash.empty() && each->file.size <= most_bytes) unhashed.insert(each->file.name);

@@ -54,12 +54,15 @@ class Replicator {
   void remove_older(const SaveManifest& manifest);
   /// Collective. Returns whether all keepers have the time for this many more bytes.
   bool goes_on(std::int64_t bytes);
+  /// Warns once if no save is safe, and this many bytes must wait long for their share of the time.
+  void report_delay(std::int64_t bytes);
 
   Keeper& keeper_;
   Clock::time_point began_ = Clock::now();
   double spent_s_ = 0;
   double bytes_per_s_ = 1;  ///< the highest that has been seen
   bool is_pending_ = true;  ///< the last round has left something to do
+  bool has_reported_delay_ = false;
   /// The script destroys a save before the next is replicated, so each disk also keeps a copy of its own
   /// part.
   bool keeps_own_ = false;

@@ -83,9 +83,11 @@ add_test(NAME hosts.lost_shards COMMAND ${lost_shards} directory_first_host file
 add_test(NAME cluster.lost_shards COMMAND ${lost_shards})
 add_test(NAME cluster.replicas COMMAND ${slow_link} --hosts 3 --mbit 40 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/replicas.py
                                        $<TARGET_FILE:lockstep> 0-1)
+add_test(NAME cluster.replica_limits COMMAND ${slow_link} --mbit 8 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/replica_limits.py
+                                             $<TARGET_FILE:lockstep>)
 add_test(NAME cluster.histories_by_size COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/histories_by_size.sh ${histories} 6)
 set_tests_properties(hosts.histories hosts.lost_shards cluster.histories cluster.histories_by_size cluster.lost_shards cluster.replicas
-                     PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 7200 PROCESSORS 2)
+                     cluster.replica_limits PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 7200 PROCESSORS 2)
 # A slow link that `lockstep scale` names as the cause.
 add_test(NAME cluster.scale COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/scale_test.sh ${slow_link} $<TARGET_FILE:lockstep>)
 set_tests_properties(cluster.scale PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 240 PROCESSORS 2)
