@@ -7,6 +7,7 @@ import re
 import shutil
 import socket
 import sys
+import textwrap
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -128,6 +129,31 @@ def test_agents_restart_all_ranks_in_the_same_run_directory(scripts):
     assert "rank 1 was lost" in first and "killed by SIGKILL" in second
     assert "restart 1 of 1" in first and "restart 1 of 1" in second
     assert os.listdir(scripts.path / "runs") == ["train-1"]
+
+
+def test_a_restart_frees_the_port_without_disturbing_the_store(tmp_path):
+    """A store's thread aborts the process if its descriptors are closed before the exec."""
+    agent = """
+    import os, socket, sys, types, torch.distributed as dist
+    from lockstep._run.hosts.agent import Agent
+
+    port = int(sys.argv[1])
+    if os.environ.get("LOCKSTEP_RELAUNCH") == "1":
+        socket.create_server(("", port))
+        sys.exit(75)
+
+    def use_store_and_exec(*arguments, execv=os.execv):
+        store.set("key", "value")
+        assert store.get("key") == b"value"
+        execv(*arguments)
+
+    store, os.execv = dist.TCPStore("127.0.0.1", port, is_master=True), use_store_and_exec
+    options = dict(torchrun=[], command=[], max_restarts=1)
+    Agent(types.SimpleNamespace(agent=options))._restart(1)
+    """
+    (tmp_path / "agent.py").write_text(textwrap.dedent(agent))
+    variables = dict(PYTHONPATH=str(PROGRAM.parent / "share/lockstep/python"), TMPDIR=str(tmp_path))
+    launch([sys.executable, "agent.py", str(free_port())], tmp_path, status=75, env=variables)
 
 
 def test_an_own_loop_connects_too(scripts):
