@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Prints the time that counting and observing add to the steps of a script with 3,000 tensors.
+"""Prints the time that checking the sums adds to the steps of a script with 3,000 tensors.
 
   lockstep run -n 2 [--set compress.name=int4] bench/traffic/counting_cost.py [each]
 
 The script all-reduces its gradients itself, joined or one by one. The time is that within the
-functions that count and observe, because a difference of two runs could not resolve 1 %.
+functions that check them, because a difference of two runs could not resolve 1 %.
 """
 
 from __future__ import annotations
@@ -18,15 +18,13 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from lockstep._run.calls import interception, passes, sites, sums, witness
+from lockstep._run.calls import interception, passes, sums, witness
 
 LAYERS, WIDTH, SAMPLES, WARM_UP, STEPS = 1500, 64, 1024, 16, 32
 TIMED = {
-    interception: ["_is_ordinary", "_call_of"],
-    interception.Interception: ["lane_of", "kind_of", "_end_step"],
-    passes.Passes: ["_hooks", "observe"],
-    sites.Site: ["confirms"],
-    sums.Sums: ["_key", "_record", "_is_usable", "_compressed"],
+    interception.Interception: ["_lane_of", "_end_step"],
+    passes.Passes: ["_add_hooks", "_continue_tracing"],
+    sums.Sums: ["notice", "blocks", "_compressed"],
     witness.Witness: ["see"],
 }
 spent = {"seconds": 0.0}

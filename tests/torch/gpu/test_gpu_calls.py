@@ -145,3 +145,31 @@ def test_a_reduce_scatter_that_does_not_fit_stays_exact(scripts):
     scripts.write(full, peak, PEAK.format(shape=(512, 512), steps=14, call=call))
     scripts.run("--set=compress.name=int8", "train.py", "own", ranks=2)
     assert "MiB of GPU memory" in scripts.warnings()[0] and "int8 sends" not in scripts.log
+
+
+WAITS = """
+import sys, torch, torch.distributed as dist, simulated_gpu as gpu
+dist.init_process_group("nccl")
+torch.cuda.set_device(dist.get_rank())
+weights = [torch.nn.Parameter(torch.zeros(64, 64, device="cuda")) for _ in range(2)]
+optimizer, scales = torch.optim.SGD(weights, lr=0), torch.randn(64, 64).cuda()
+waits = 0
+for step in range(60):
+    torch.cuda.synchronize()
+    before = gpu.counters()
+    optimizer.zero_grad()
+    sum((each * scales).sum() for each in weights).backward()
+    dist.all_reduce(weights[0].grad, async_op=True).wait()
+    dist.all_reduce(torch.cat([weights[1].grad.view(-1), scales[0]]))
+    optimizer.step()
+    waits += gpu.counters(before)["host_waits"] * (step >= 36)
+torch.save(waits, f"{sys.argv[1]}.{dist.get_rank()}")
+"""
+
+
+def test_a_steady_compressed_sum_adds_no_wait_for_the_gpu(scripts):
+    scripts.write(WAITS)
+    scripts.torchrun("train.py", "plain", ranks=2)
+    scripts.run("--set=compress.name=int8", "train.py", "own", ranks=2)
+    assert 25 < float(re.findall(r"sends ([\d.]+) %", scripts.log)[-1]) < 30
+    assert scripts.saved("own", 2) == scripts.saved("plain", 2)

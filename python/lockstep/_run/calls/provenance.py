@@ -152,7 +152,7 @@ class Provenance(torch_private.TorchDispatchMode):
             for each in *call.tensors, *self.inputs:
                 self.regions.write(each)
         for each in call.outputs:
-            self.regions.write(each)
+            self.regions.write(dispatch.without_subclass(each))
         for part, runs in results:
             self.regions.write(part, runs)
 

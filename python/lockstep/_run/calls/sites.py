@@ -159,11 +159,15 @@ class Site:
         return Testimony.DIFFERS not in heard and not is_unproven
 
     def _is_traced(self, call: Call, firsts: Sequence[Tensor], trace: Provenance | None) -> bool:
-        if trace is not None and gradients_in(call, trace, 1).keys() >= {*self.segments.values()}:
+        """Returns whether the trace has found the gradients. Until one has, the values decide."""
+        if trace is None:
+            return self._values_fit(firsts)
+        is_found = gradients_in(call, trace, 1).keys() >= {*self.segments.values()}
+        if is_found or self.has_been_traced:
             self.has_been_traced = True
-            return True
+            return is_found
         fits = self._values_fit(firsts)
-        if fits and trace is not None and not self.has_been_traced:
+        if fits:
             self.needs_trace = False  # hooks have made this copy during the backward pass
         return fits
 
