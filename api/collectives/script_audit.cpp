@@ -1,5 +1,4 @@
-// The classes of comm/compress/audit for python/lockstep/_base/audit. Only the call of every step avoids
-// JSON.
+// comm/compress/audit for python/lockstep/_base/audit. Only the call of every step avoids JSON.
 #include <cstdint>
 #include <nlohmann/json.hpp>
 

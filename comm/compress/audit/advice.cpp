@@ -20,7 +20,8 @@ constexpr std::array<std::string_view, 6> kFarOffCompressors{"topk",    "shared_
 constexpr std::size_t kMostSingleRules = 4;
 
 bool deserves_warning(const Share& share) {
-  return !std::ranges::contains(kFarOffCompressors, share.compressor) && !harm(share).empty();
+  const bool is_far_off = std::ranges::count(kFarOffCompressors, share.compressor) > 0;
+  return !is_far_off && !harm(share).empty();
 }
 
 /// Returns "layers.*.weight" for "layers.3.weight". The last component is never the number of a layer.
@@ -66,7 +67,7 @@ std::vector<std::string> Advice::new_patterns(std::span<const std::string> names
     if (std::ranges::any_of(patterns_, [&](const std::string& each) { return matches(each, name); }))
       continue;
     const std::string pattern = names.size() > kMostSingleRules ? with_any_layer(name) : name;
-    if (!std::ranges::contains(added, pattern)) added.push_back(pattern);
+    if (std::ranges::count(added, pattern) == 0) added.push_back(pattern);
   }
   return added;
 }

@@ -1,6 +1,6 @@
-// Warns about the tensors whose compressor the user has named, and which `auto` therefore cannot move. If one
-// is harmed in kAgreeingWindows windows in a row (share.h), the log proposes compress.rules that keep it
-// exact.
+// Warns about the tensors whose compressor the user has named, and which `auto` therefore cannot move.
+// If one is harmed in kAgreeingWindows windows in a row (share.h), the log proposes compress.rules that
+// keep it exact.
 #pragma once
 
 #include <map>

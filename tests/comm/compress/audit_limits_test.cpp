@@ -135,6 +135,7 @@ TEST(AuditLimits, a_resumed_exact_tensor_is_explained_and_tries_again) {
 }
 
 TEST(AuditLimits, shares_that_are_not_of_a_lossy_level_are_refused) {
+  EXPECT_EQ(level_of("bf16"), std::nullopt);
   Windows run({.levels = 3});
   for (const Share& share : std::vector<Share>{{"b", "none"}, {"b", "bf16"}, {"b", "int2"}, {"c", "int4"}})
     EXPECT_THROW(run.add(1, {{"a", "int4", 0.5}, share}), Error) << share.compressor;
