@@ -65,8 +65,8 @@ std::int64_t lockstep_private_lane_advance(LaneProtocol* lane, std::int64_t shap
   return lane->sites.advance(shape, *tally, static_cast<int>(members));
 }
 
-/// Takes a JSON array of PlanWish, and returns an object with the "orders", which is valid until the next call.
-/// A process has one JobChoice, and only one thread may call this.
+/// Takes a JSON array of PlanWish, and returns an object with the "orders", which is valid until the next
+/// call. A process has one JobChoice, and only one thread may call this.
 int lockstep_private_choose_for_job(const char* wishes, const char** json) {
   return guarded([&] {
     static comm::JobChoice choice;

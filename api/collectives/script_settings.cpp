@@ -79,8 +79,8 @@ extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks
 }
 
 /// For python/lockstep/_base/auto_compression.py. Passes the "steps", "probes" and "levels" of a JSON request
-/// to `*choice`, which it creates if that is not at the request's "level", an index into those levels. Without
-/// a request, it frees it.
+/// to `*choice`, which it creates if that is not at the request's "level", an index into those levels.
+/// Without a request, it frees it.
 extern "C" int lockstep_private_choose_compressor(comm::AutoChoice** choice, const char* request,
                                                   const char** json) {
   return guarded([&] {

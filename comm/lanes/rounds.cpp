@@ -29,7 +29,8 @@ RoundDuty Rounds::duty(std::int64_t call) {
 
 Recurrence Rounds::own() const {
   if (std::ssize(latest_) < kRecurringSteps) return {};
-  return {.recurs = 1, .last_calls = latest_[latest_.size() - 2].calls, .current_calls = latest_.back().calls};
+  return {
+      .recurs = 1, .last_calls = latest_[latest_.size() - 2].calls, .current_calls = latest_.back().calls};
 }
 
 /// The rounds begin with the first call of a step. No call is then in flight at their ends.

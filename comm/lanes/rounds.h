@@ -1,7 +1,7 @@
 // When the members of a process group decide. A *lane* is the sequence of a group's large calls of one kind.
 // All members make these calls in the same order, whereas their steps may differ, so a lane decides only at
-// agreed numbers of calls. Once the calls recur on all members, it cuts them into *rounds* of as many calls as
-// a step has. Calls are numbered from 1.
+// agreed numbers of calls. Once the calls recur on all members, it cuts them into *rounds* of as many calls
+// as a step has. Calls are numbered from 1.
 #pragma once
 
 #include <cstdint>

@@ -1,10 +1,10 @@
-// Which of a group's recurring sums a call is, without a vote before it. A *site* is such a sum, and its *shape*
-// stands for the sizes and types of its tensors, which all members share. The members have agreed on the order
-// in which the sites of each shape recur, so they *expect* the same site, and send the same layout.
+// Which of a group's recurring sums a call is, without a vote before it. A *site* is such a sum, and its
+// *shape* stands for the sizes and types of its tensors, which all members share. The members have agreed on
+// the order in which the sites of each shape recur, so they *expect* the same site, and send the same layout.
 //
 // A member that finds another site, or none, *doubts*. With a call whose site is rounded, each member sends a
-// *ballot*, and the ballots are added up. Only a member that doubts needs that *tally* before it sends: unless
-// all doubt, the call proceeds as expected, which a member without doubt knows by itself.
+// *ballot*, and the ballots are added up. Only a member that doubts needs that *tally* before it sends:
+// unless all doubt, the call proceeds as expected, which a member without doubt knows by itself.
 #pragma once
 
 #include <cstdint>

@@ -299,4 +299,7 @@ def test_the_ledger_has_all_to_all_and_scatter(scripts):
     )
     scripts.run(ranks=2)
     entries = scripts.read("summary.json")["bytes_per_step"]
-    assert {e["source"].split()[0]: e["sent"] for e in entries} == {"all-to-all": 2000, "scatter": 1200}
+    assert {e["source"].split()[0]: e["sent"] for e in entries} == {
+        "all-to-all": 2000,
+        "scatter": 1200,
+    }

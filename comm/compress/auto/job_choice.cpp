@@ -48,7 +48,8 @@ std::vector<PlanOrder> JobChoice::decide(std::span<const PlanWish> wishes) {
     std::map<std::string, AutoPlan> ordered;
     std::int64_t first_round = latest.front().round, previous_round = first_round;
     for (const PlanWish& wish : latest) {
-      // After a wide gap, the remaining twins cannot depend on those before, and need not wait for their round.
+      // After a wide gap, the remaining twins cannot depend on those before, and need not wait for their
+      // round.
       if (previous_round - wish.round > kMostLag) first_round = wish.round;
       previous_round = wish.round;
       if (twins.ordered[wish.exchange] != twins.plan)

@@ -1,9 +1,10 @@
-// One plan of `auto` for exchanges on different ranks of a job. Tensor-parallel ranks replicate some weights, but
-// are in different data-parallel groups. Their copies stay equal only if these groups round alike in every step.
+// One plan of `auto` for exchanges on different ranks of a job. Tensor-parallel ranks replicate some weights,
+// but are in different data-parallel groups. Their copies stay equal only if these groups round alike in
+// every step.
 //
-// *Twins* are the exchanges of one kind and size. Each only *wishes* what its own AutoChoice and audit have found.
-// JobChoice merges the wishes into an *order*, which the twins apply from the same round on. Every rank has a
-// JobChoice and passes it the same wishes, so all get the same orders.
+// *Twins* are the exchanges of one kind and size. Each only *wishes* what its own AutoChoice and audit have
+// found. JobChoice merges the wishes into an *order*, which the twins apply from the same round on. Every
+// rank has a JobChoice and passes it the same wishes, so all get the same orders.
 #pragma once
 
 #include <cstdint>

@@ -45,7 +45,12 @@ class Choice:
     """
 
     def __init__(
-        self, setting: str, group: Deciders, probe: AllReduce, announce: Callable[[str], None], names: Sequence[str] = LEVELS
+        self,
+        setting: str,
+        group: Deciders,
+        probe: AllReduce,
+        announce: Callable[[str], None],
+        names: Sequence[str] = LEVELS,
     ) -> None:
         """Under `auto`, this is collective, and `group` is a connection of its own to all ranks of
         the model. On its first rank, `announce` gets a sentence on each change, once the new wait
@@ -125,7 +130,9 @@ class Choice:
             self.due = self.steps + 1
             return
         self.has_moved = self.has_moved or self.names[int(level)] != self.name
-        if self.names[int(level)] != self.name or not self.parts:  # each change builds a new exchange
+        if (
+            self.names[int(level)] != self.name or not self.parts
+        ):  # each change builds a new exchange
             self.name, self.parts = self.names[int(level)], int(parts)
         self.due, self.is_settled = self.steps + int(steps), self.is_settled or bool(is_steady)
         if share:
@@ -162,7 +169,7 @@ class Choice:
         return self.names[reply["level"]], reply["probe_share"], reply["steps"], reply["is_steady"]
 
     def follow(self, name: str) -> None:
-        """Takes the level that another exchange has selected. All ranks call it at the same step."""
+        """Takes the level that another exchange has selected. All ranks do so at the same step."""
         if name != self.name:
             self.name, self.note, self.is_overruled = name, "", True
 

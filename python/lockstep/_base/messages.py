@@ -29,7 +29,10 @@ CONTEXT_LOSS = re.compile(
 )
 OWN_FILES = os.path.dirname(os.path.dirname(__file__)) + "/"
 PYTHON_AND_LOCKSTEP = (sysconfig.get_path("stdlib") + "/", OWN_FILES, "<")
-WRAPPERS = "torch/_compile.py", "torch/_dynamo/eval_frame.py"  # they keep Lockstep's code uncompiled
+WRAPPERS = (
+    "torch/_compile.py",
+    "torch/_dynamo/eval_frame.py",
+)  # they keep Lockstep's code uncompiled
 
 notes: list[str] = []
 # These entries appear in the start-up summary; see Workload::recipe() in trainer/run/workload.h.

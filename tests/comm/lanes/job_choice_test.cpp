@@ -5,7 +5,8 @@
 namespace lockstep::comm::job_choice_test {
 namespace {
 
-PlanWish wish(const std::string& exchange, std::int64_t round, int level, std::map<std::string, int> limits = {}) {
+PlanWish wish(const std::string& exchange, std::int64_t round, int level,
+              std::map<std::string, int> limits = {}) {
   return {.twins = "DDP",
           .exchange = exchange,
           .round = round,
@@ -62,7 +63,8 @@ TEST(JobChoice, ALateTwinGetsItsOwnRoundAndAnotherKindItsOwnLevel) {
   JobChoice choice;
   PlanWish other = wish("c", 900, 0);
   other.twins = "FSDP2";
-  EXPECT_EQ(decide(choice, {wish("a", 900, 2), wish("b", 1, 0), other}), (Texts{"a 2 at 900", "b 2 at 1 follows"}));
+  EXPECT_EQ(decide(choice, {wish("a", 900, 2), wish("b", 1, 0), other}),
+            (Texts{"a 2 at 900", "b 2 at 1 follows"}));
 }
 
 }  // namespace

@@ -57,7 +57,8 @@ auto round_starts(int members, std::int64_t calls, bool is_idle, StepOf step_of)
       RoundDuty duty = rounds.duty(call);
       if (duty == RoundDuty::attempt) {
         const Recurrence own = rounds.own();
-        const auto [recurs, last, current] = adder.sum(member, {own.recurs, own.last_calls, own.current_calls});
+        const auto [recurs, last, current] =
+            adder.sum(member, {own.recurs, own.last_calls, own.current_calls});
         rounds.attempt(call, {recurs, last, current}, members);
         duty = rounds.duty(call);
       }
@@ -74,21 +75,23 @@ TEST(Rounds, RegularStepsBeginEachRoundWithTheFirstCallOfAStep) {
         round_starts(3, 12 * per_step, false, [&](int, std::int64_t call) { return (call - 1) / per_step; });
     ASSERT_GE(starts[0].size(), 6U) << per_step;
     for (std::size_t i = 0; i < starts[0].size(); ++i)
-      EXPECT_EQ(starts[0][i], 12 * per_step + 1 - per_step * std::ssize(starts[0]) + per_step * std::int64_t(i));
+      EXPECT_EQ(starts[0][i],
+                12 * per_step + 1 - per_step * std::ssize(starts[0]) + per_step * std::int64_t(i));
   }
 }
 
 TEST(Rounds, MembersWithDifferentStepsGetTheSameRounds) {
   for (int members = 2; members <= 5; ++members) {
-    const auto starts =
-        round_starts(members, 500, false, [](int member, std::int64_t call) { return call / (2 + 3 * member); });
+    const auto starts = round_starts(members, 500, false,
+                                     [](int member, std::int64_t call) { return call / (2 + 3 * member); });
     EXPECT_FALSE(starts[0].empty());
     for (const auto& each : starts) EXPECT_EQ(each, starts[0]);
   }
 }
 
 TEST(Rounds, AMemberWithoutStepsKeepsTheLaneFromBeginning) {
-  const auto starts = round_starts(2, 5000, false, [](int member, std::int64_t call) { return member * call; });
+  const auto starts =
+      round_starts(2, 5000, false, [](int member, std::int64_t call) { return member * call; });
   EXPECT_TRUE(starts[0].empty() && starts[1].empty());
 }
 
@@ -129,8 +132,10 @@ TEST(SiteOrder, MembersSendTheSameSiteAlthoughOnlyThoseInDoubtReadTheTally) {
       for (int call = 0; call < 2000; ++call) {
         const int usual = static_cast<int>(shared() % 4) - 1;
         const Ballot ballot = order.ballot(0, own() % 5 == 0 ? static_cast<int>(own() % 4) - 1 : usual);
-        const auto [doubts, site, squared] = adder.sum(member, {ballot.doubts, ballot.site, ballot.squared_site});
-        sites.push_back(order.advance(0, ballot.doubts > 0 ? Ballot{doubts, site, squared} : Ballot{}, members));
+        const auto [doubts, site, squared] =
+            adder.sum(member, {ballot.doubts, ballot.site, ballot.squared_site});
+        sites.push_back(
+            order.advance(0, ballot.doubts > 0 ? Ballot{doubts, site, squared} : Ballot{}, members));
       }
       return sites;
     });

@@ -95,42 +95,50 @@ def draw_plan(draw, axes):
     return Plan(kind, draw.randrange(axes), period, draw.random() < 0.7, habits, impostor)
 
 
-def in_own_order(due, draw):
-    """Returns the numbered plans. The odd ranks may take the groups in the opposite order."""
-    is_reversed = draw.random() < 0.5 and all(plan.is_async for _, plan in due) and rank % 2
-    return sorted(due, key=lambda each: -each[1].axis if is_reversed else each[1].axis)
+def due_calls(step, plans, groups, draw):
+    """Returns this rank's numbered plans in its own order, and whether the ranks form a pipeline.
+    If no call blocks, the odd ranks may take the groups in the opposite order."""
+    due = [each for each in enumerate(plans) if step % each[1].period == 0]
+    is_async = all(plan.is_async for _, plan in due)
+    is_pipeline, is_reversed = (draw.random() < 0.5 and is_async for _ in range(2))
+    due.sort(key=lambda each: -each[1].axis if is_reversed and rank % 2 else each[1].axis)
+    return [each for each in due if groups[each[1].axis] is not None], is_pipeline
+
+
+def input_of(plan, step, group, gradient, other):
+    is_genuine = step != plan.impostor[0] or group.rank() < plan.impostor[1]
+    own = gradient if plan.kind in GRADIENTS and is_genuine else other
+    return own.clone() if plan.kind == "copied gradient" else own
+
+
+def error_of(result, group, *seed):
+    """Returns the relative error of a sum of gradients, or of this rank's part of one."""
+    total = sum(integers(*seed, each) for each in range(group.size()))
+    truth = total if len(result) == SIDE else total.chunk(group.size())[group.rank()]
+    return ((result - truth).norm() / truth.norm()).item()
 
 
 def run_step(seed, step, plans, groups, weights, draw):
-    due = [each for each in enumerate(plans) if step % each[1].period == 0]
-    # In a pipeline, a rank reaches its calls only after the next one has started them.
-    is_pipeline = draw.random() < 0.5 and all(plan.is_async for _, plan in due)
-    due = [each for each in in_own_order(due, draw) if groups[each[1].axis] is not None]
+    due, is_pipeline = due_calls(step, plans, groups, draw)
     places = [0 if each is None else each.rank() for each in groups]
     values = [integers(seed, step, index, places[plan.axis]) for index, plan in enumerate(plans)]
-    sum((weight * each).sum() for weight, each in zip(weights, values)).backward()
-    if is_pipeline and rank + 1 < ranks:
+    sum(map(torch.sum, map(torch.mul, weights, values))).backward()
+    if is_pipeline and rank + 1 < ranks:  # this rank reaches its calls after the next one's
         dist.recv(torch.empty(1), rank + 1)
     started = []
     for index, plan in due:
-        group, own = groups[plan.axis], integers(seed, step, -index - 1, places[plan.axis])
-        has_gradients = plan.kind in GRADIENTS and step != plan.impostor[0]
-        if plan.kind in GRADIENTS and (has_gradients or group.rank() < plan.impostor[1]):
-            own = weights[index].grad
-        own = own.clone() if plan.kind == "copied gradient" else own
-        started.append((index, has_gradients, *start_with_habit(plan, own, group)))
+        group, other = groups[plan.axis], integers(seed, step, -index - 2, places[plan.axis])
+        own = input_of(plan, step, group, weights[index].grad, other)
+        started.append((index, plan, *start_with_habit(plan, own, group)))
     if is_pipeline and rank > 0:
         dist.send(torch.ones(1), rank - 1)
-    for index, has_gradients, result, work in started:
+    for index, plan, result, work in started:
         if work is not None:
             work.wait()
-        result, group = result.as_subclass(torch.Tensor).contiguous(), groups[plans[index].axis]
-        error = 0.0
-        if has_gradients:
-            total = sum(integers(seed, step, index, each) for each in range(group.size()))
-            truth = total if len(result) == SIDE else total.chunk(group.size())[group.rank()]
-            error = ((result - truth).norm() / truth.norm()).item()
-        label = f"program {seed}, step {step}, call {index}: {plans[index].kind}"
+        result = result.as_subclass(torch.Tensor).contiguous()
+        has_gradients = plan.kind in GRADIENTS and step != plan.impostor[0]
+        error = error_of(result, groups[plan.axis], seed, step, index) if has_gradients else 0
+        label = f"program {seed}, step {step}, call {index}: {plan.kind}"
         yield label, (has_gradients, zlib.crc32(result.numpy().tobytes()), error)
 
 

@@ -210,7 +210,9 @@ class Channel:
         failure = None
         try:
             with contextlib.ExitStack() as modes:
-                modes.enter_context(torch.inference_mode(any(map(torch.is_inference, call.outputs))))
+                modes.enter_context(
+                    torch.inference_mode(any(map(torch.is_inference, call.outputs)))
+                )
                 modes.enter_context(torch.no_grad())
                 modes.enter_context(self.groups.own_traffic())
                 if ready is not None:

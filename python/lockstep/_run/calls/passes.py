@@ -52,7 +52,9 @@ class Passes(Isolated):
         self.depth = 0  # reentrant activation checkpointing nests passes
         self.provenance: Provenance | None = None  # of an observation
         self.trace: Provenance | None = None  # that is `provenance` during an observation
-        self.traced: dict[int, set[Site]] = {}  # those that follow a pass, by its number in the step
+        self.traced: dict[
+            int, set[Site]
+        ] = {}  # those that follow a pass, by its number in the step
         self.awaited: set[Site] = set()  # those that have not yet followed the latest pass
         self.step_hooks = contextlib.ExitStack()  # if the script bypasses backward()
         os.register_at_fork(after_in_child=self.stop_tracing)
@@ -97,14 +99,18 @@ class Passes(Isolated):
             self._add_hooks(self.step_hooks, living_parameters)
 
     @isolated
-    def _add_hooks(self, hooks: contextlib.ExitStack, leaves: Callable[[], Iterable[Tensor]]) -> None:
+    def _add_hooks(
+        self, hooks: contextlib.ExitStack, leaves: Callable[[], Iterable[Tensor]]
+    ) -> None:
         if is_capturing() or torch_private.compiles_backward():
             return
         for parameter, hook in self._hooks(leaves):
             if parameter is not None and parameter.requires_grad:
                 hooks.enter_context(parameter.register_hook(hook))
 
-    def _hooks(self, leaves: Callable[[], Iterable[Tensor]]) -> Iterator[tuple[Tensor | None, Hook]]:
+    def _hooks(
+        self, leaves: Callable[[], Iterable[Tensor]]
+    ) -> Iterator[tuple[Tensor | None, Hook]]:
         """Yields the parameters and their gradient hooks: those of an observation, and in the
         outermost pass those of the witnesses."""
         if self.provenance is not None:
@@ -139,7 +145,7 @@ class Passes(Isolated):
         return mode
 
     def trace_for(self, site: Site, device: torch.device) -> Provenance | None:
-        """Returns the trace that has led to a call of this site, and plans one for the next step."""
+        """Returns the trace that has led to a call of this site, and plans the next one."""
         if site.needs_trace and device.type == "cuda":
             self.traced.setdefault(self.marks.passes_in_step, set()).add(site)
             self.awaited.discard(site)

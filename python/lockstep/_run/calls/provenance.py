@@ -191,7 +191,9 @@ class Provenance(torch_private.TorchDispatchMode):
         keywords: Mapping[str, Any],
         result: Any,
     ) -> None:
-        changed = [arguments[at] if at < len(arguments) else keywords.get(key) for at, key in written]
+        changed = [
+            arguments[at] if at < len(arguments) else keywords.get(key) for at, key in written
+        ]
         outputs = tensors_in(changed or result)
         moves = list(self._moves(name, arguments, keywords, outputs))
         if changed:

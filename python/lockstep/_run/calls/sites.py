@@ -3,7 +3,8 @@ hold the gradient of one parameter, on all ranks and in all observed steps.
 
 Each rank checks a later call by what its host knows: the callers, the place in the backward pass,
 and whether the tensor is the parameter's own gradient. A copy of the gradients needs more. On CPUs,
-witnesses compare values. That would wait for a GPU, so there the operators since the pass are traced.
+witnesses compare values. That would wait for a GPU, so there the operators since the pass
+are traced.
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ class Site:
         self.active = list(self.checks)  # those of the next call
         self.is_armed = False  # its witnesses have seen all passes since the previous call
         self.is_copy = not all(each.home for each in self.checks)
-        # A hook of the backward pass gets nothing but gradients, so its callers are evidence enough.
+        # Within the backward pass, the callers are evidence enough: hooks get only gradients.
         has_witness = any(each.witness for each in self.checks)
         self.needs_trace = self.is_copy and has_witness and not key.is_in_backward
         self.has_been_traced = False
@@ -151,7 +152,9 @@ class Site:
     def _values_fit(self, firsts: Sequence[Tensor]) -> bool:
         """Returns whether no witness objects, and one at least has recognised a copy."""
         heard = {
-            each.witness.testify(firsts[each.segment.tensor][each.segment.start : each.segment.stop])
+            each.witness.testify(
+                firsts[each.segment.tensor][each.segment.start : each.segment.stop]
+            )
             for each in self.active
             if each.witness is not None
         }
@@ -176,4 +179,6 @@ class Site:
             if each.witness is not None:
                 each.witness.samples.clear()
         self.checks.rotate(-CHECKED_SEGMENTS)
-        self.active = list(itertools.islice(self.checks, CHECKED_SEGMENTS if is_confirmed else None))
+        self.active = list(
+            itertools.islice(self.checks, CHECKED_SEGMENTS if is_confirmed else None)
+        )

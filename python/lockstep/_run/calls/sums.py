@@ -9,27 +9,23 @@ those of DDP.
 
 from __future__ import annotations
 
-import collections
-import itertools
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from ..._base.torch_private_dispatch import is_in_backward
 from ..compression.average import Average
 from ..distributed.context import Context
-from ..isolation import Isolated, isolated
 from .call import REDUCE_SCATTER, Call
-from .callers import callers, calling_line
 from .channel import Channel
+from .inspector import Finding, Inspector, has_equal_rows, shape_of
 from .lane import Lane, Note
 from .passes import Passes
 from .protocol import NO_DOUBT, NO_SITE
 from .rounding import RoundedSum
-from .sites import Found, Key, Segment, Site, gradients_in
+from .sites import Key, Segment, Site
 from .survey import Agreement, Survey
 
 # Observation begins within the first of these rounds, and has to see accumulators being cleared.
@@ -37,44 +33,7 @@ BLIND_ROUNDS, RECORDED_ROUNDS = 2, 2
 # It is repeated after this many rounds, or once so many in a row have had unexpected calls.
 OBSERVING_PERIOD, FIRST_PATIENCE = 1000, 8
 LAPSE_STEPS = 2  # without a call, after which an observation stops slowing every operator
-CALLERS = 3  # tell the uses of a helper apart; the outer ones may change, as after a warm-up
-
-
-class Finding(NamedTuple):
-    """What one rank has found in a call."""
-
-    key: Key
-    gradients: Found  # during an observation
-    site: Site | None  # if this rank's checks confirm it
-
-
-class Inspector(Isolated):
-    """Examines the calls on the caller's thread. If it fails, this rank doubts all of them."""
-
-    subject = "which sums have gradients"
-
-    def __init__(self, passes: Passes, warn: Callable[[str], None]) -> None:
-        super().__init__(warn)
-        self.passes = passes
-        self.ordinals, self.counted_pass = collections.Counter[Any](), 0
-
-    def key_of(self, call: Call) -> Key:
-        """Returns the key of a call's site, and counts the call among the alike ones of a pass."""
-        if self.counted_pass != self.passes.marks.events:
-            self.ordinals, self.counted_pass = collections.Counter(), self.passes.marks.events
-        frames = tuple((e.f_code, e.f_lineno) for e in itertools.islice(callers(), CALLERS))
-        alike = calling_line(), frames, is_in_backward(), *_shape_of(call)
-        self.ordinals[alike] += 1
-        return Key(*alike, self.ordinals[alike])
-
-    @isolated
-    def gradients(self, call: Call, least: int) -> Found:
-        provenance = self.passes.provenance
-        return gradients_in(call, provenance, least) if provenance and _is_usable(call) else {}
-
-    @isolated
-    def confirms(self, site: Site, call: Call) -> bool:
-        return _is_usable(call) and site.confirms(call, self.passes.trace_for(site, call.device))
+Tally = Callable[[], Sequence[int]]  # waits for the sum of the ballots, and returns it
 
 
 class Sums(Lane):
@@ -89,7 +48,7 @@ class Sums(Lane):
         self.patience = FIRST_PATIENCE  # doubles each time
         self.sites: dict[Key, Site] = {}
         self.rounded: list[Site] = []  # those with segments, by their numbers
-        self.shape_numbers: dict[Any, int] = {}  # of the sites, by _shape_of()
+        self.shape_numbers: dict[Any, int] = {}  # of the sites, by shape_of()
         self.stand_ins: dict[str, Tensor] = {}  # for the segments
         self.usual_round = 0  # the last one without a call that all members have doubted
         self.has_news = False  # this round has had one
@@ -110,7 +69,9 @@ class Sums(Lane):
 
     def begin(self) -> None:
         scatters = self.collective == REDUCE_SCATTER
-        self.average = Average(self.context, self.group, self, scatters=scatters, peers=self.members)
+        self.average = Average(
+            self.context, self.group, self, scatters=scatters, peers=self.members
+        )
         self.average.levels.overlaps = False
         self.choice = self.average.choice
         self.choice.announce = self._announce
@@ -212,7 +173,7 @@ class Sums(Lane):
         note = super().notice(call)
         self.last_step = note.step
         # A deferred call may still switch the lane on, so the key is needed in any case.
-        if _has_equal_rows(call) and call.is_regular:
+        if has_equal_rows(call) and call.is_regular:
             key, gradients = self.inspector.key_of(call), {}
             if self.observed >= BLIND_ROUNDS:
                 least = max(self.context.options.compression.min_elements, 1)
@@ -228,7 +189,7 @@ class Sums(Lane):
             return True
         if note.finding is None or not self.is_on or self.channel.is_busy:
             return False
-        expected = self.protocol.expected(self.shape_numbers.get(_shape_of(call), -1))
+        expected = self.protocol.expected(self.shape_numbers.get(shape_of(call), -1))
         is_enqueued = call.device.type == "cuda" and self._found(note.finding) == expected
         return 0 <= expected < len(self.rounded) and not is_enqueued
 
@@ -247,7 +208,7 @@ class Sums(Lane):
             return False
         if self.survey is not None and self.observed > BLIND_ROUNDS:
             self.survey.record(note.finding.key, note.finding.gradients)
-        shape = self.shape_numbers.get(_shape_of(call), -1)
+        shape = self.shape_numbers.get(shape_of(call), -1)
         expected = self.protocol.expected(shape)
         self.has_news |= expected == NO_SITE
         if 0 <= expected < len(self.rounded):
@@ -260,41 +221,50 @@ class Sums(Lane):
             return self._send(call, average, shape, self._found(note.finding))
 
     def _send(self, call: Call, average: Average, shape: int, found: int) -> bool:
-        """Collective. Sends this rank's ballot, and then the site that follows from the tally. If
-        only some members doubt, CPUs repeat the sum exactly. A GPU's host cannot learn that without
-        waiting, so there the sum of gradients and other values stays rounded."""
+        """Collective. Sends this rank's ballot, and then the site that follows from the tally.
+        Returns False if the backend has to execute the call."""
         ballot = self.protocol.ballot(shape, found)
-        read_tally, doubts = self._cast(ballot, call.device), ballot != NO_DOUBT
-        tally = read_tally() if doubts else NO_DOUBT
+        read_tally = self._cast(ballot, call.device)
+        tally = NO_DOUBT if ballot == NO_DOUBT else read_tally()
         number = self.protocol.advance(shape, tally)
         self.has_news |= number == NO_SITE
         if not (segments := self._compressed(number)):
             return False
-        rounded, is_split = RoundedSum(call, average, segments), 0 < tally[0] < len(self.ranks)
-        if call.device.type == "cuda" and is_split and not self.has_warned:
+        rounded, doubts = RoundedSum(call, average, segments), tally[0]
+        if call.device.type == "cuda" or doubts == len(self.ranks):
+            self._warn_if_split(doubts)
+            rounded.run()
+        elif not self._run_unless_split(rounded, doubts > 0, read_tally):
+            self.has_news = True
+            return False
+        call.count_sent(-call.exact_bytes)
+        return True
+
+    @staticmethod
+    def _run_unless_split(rounded: RoundedSum, doubts: bool, read_tally: Tally) -> bool:
+        """Collective. If only some members doubt, it keeps the inputs and returns False. The others
+        learn that from the tally, which has arrived by the end of their sum."""
+        if doubts:
+            rounded.run(sends_zeros=True)  # other values must not enter the compressor's state
+            return False
+        originals = [each.data.clone() for each in rounded.call.parts]
+        rounded.run()
+        if read_tally()[0] == 0:
+            return True
+        for part, original in zip(rounded.call.parts, originals):
+            part.data.copy_(original)
+        return False
+
+    def _warn_if_split(self, doubts: int) -> None:
+        """On GPUs, the hosts of the other members cannot learn of a doubt without waiting."""
+        if 0 < doubts < len(self.ranks) and not self.has_warned:
             self.has_warned = True
             self.context.directory.print(
                 f"warning: rank {dist.get_rank()} has not found its usual gradients in one "
                 f"{self.collective}, which stays compressed because other ranks have found theirs"
             )
-        if call.device.type == "cuda" or (doubts and not is_split):
-            rounded.run()
-        elif doubts:
-            rounded.run(sends_zeros=True)  # other values must not enter the compressor's state
-            self.has_news = True
-            return False
-        else:
-            originals = [each.data.clone() for each in call.parts]
-            rounded.run()
-            if read_tally()[0]:
-                for part, original in zip(call.parts, originals):
-                    part.data.copy_(original)
-                self.has_news = True
-                return False
-        call.count_sent(-call.exact_bytes)
-        return True
 
-    def _cast(self, ballot: Sequence[int], device: torch.device) -> Callable[[], list[int]]:
+    def _cast(self, ballot: Sequence[int], device: torch.device) -> Tally:
         """Collective. Sends a ballot, and returns the function that waits for the tally."""
         tally = torch.zeros(len(ballot), dtype=torch.int64, device=device)
         if any(ballot):
@@ -306,22 +276,3 @@ class Sums(Lane):
             return tally.tolist()
 
         return read
-
-
-def _shape_of(call: Call) -> tuple[tuple[int, ...], torch.dtype]:
-    return tuple(each.numel() for each in call.parts), call.parts[0].dtype
-
-
-def _has_equal_rows(call: Call) -> bool:
-    """Returns whether all ranks' parts have one size. A list of parts may be uneven."""
-    lists = (each for each in call.wholes if not isinstance(each, Tensor))
-    return all(len({*map(torch.numel, each)}) == 1 for each in lists)
-
-
-def _is_usable(call: Call) -> bool:
-    """Returns whether the kernels can work on this rank's tensors in place, and send them."""
-    tensors = (*call.tensors, *call.parts)
-    first = tensors[0]
-    is_alike = all(each.is_contiguous() and each.dtype == first.dtype for each in tensors)
-    lacks_all_to_all = first.is_cuda and "cuda:gloo" in dist.get_backend_config(call.group)
-    return is_alike and not lacks_all_to_all

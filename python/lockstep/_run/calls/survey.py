@@ -1,6 +1,7 @@
-"""Records a lane's sums during an observation, and lets its members agree on their sites (sites.py).
+"""Records a lane's sums during an observation, and lets its members agree on their sites.
 
-The members match their calls by position, so each may make a sum from another line.
+sites.py defines those. The members match their calls by position, so each may make a sum from
+another line.
 """
 
 from __future__ import annotations
@@ -33,7 +34,9 @@ class Survey:
         self.calls.append(key)
         earlier = self.found.get(key, now)
         self.found[key] = {
-            segment: origin._replace(home=origin.home if origin.home == earlier[segment].home else "")
+            segment: origin._replace(
+                home=origin.home if origin.home == earlier[segment].home else ""
+            )
             for segment, origin in now.items()
             if segment in earlier
         }

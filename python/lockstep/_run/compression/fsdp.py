@@ -214,7 +214,9 @@ def install(context: Context) -> None:
         if root is None or not context.compresses:
             return
         if lacking := patches.missing(*NEEDED):
-            context.warn_not_applied(f" to FSDP2, because PyTorch {torch.__version__} lacks {lacking}")
+            context.warn_not_applied(
+                f" to FSDP2, because PyTorch {torch.__version__} lacks {lacking}"
+            )
         else:
             _compress(context, root, passes)
 

@@ -1,5 +1,5 @@
-"""Gives the exchanges of `auto` on different ranks one plan. comm/compress/auto/job_choice.h defines
-*twins*, *wishes* and *orders*.
+"""Gives the exchanges of `auto` on different ranks one plan. comm/compress/auto/job_choice.h
+defines *twins*, *wishes* and *orders*.
 
 The supervising threads hold the meetings, so a rank takes part whatever its script is doing. A
 meeting delays only an exchange that would end a round during it.

@@ -181,7 +181,9 @@ class LockstepBackend(torch_private.Backend):
         def spread(dense: torch.Tensor) -> None:
             self.group.call("broadcast", _bytes(dense), root, None)
 
-        return self._submit(("broadcast", tensors), lambda: _write(tensors[0], spread), tensors, options)
+        return self._submit(
+            ("broadcast", tensors), lambda: _write(tensors[0], spread), tensors, options
+        )
 
     def _matches(self, whole: torch.Tensor, part: torch.Tensor) -> bool:
         """Returns whether `whole` holds one `part` per rank. If not, Gloo raises its usual
@@ -228,7 +230,9 @@ class LockstepBackend(torch_private.Backend):
                 ),
             )
 
-        return self._submit(("all_gather", inputs), lambda: list(map(gather, outputs, inputs)), outputs, options)
+        return self._submit(
+            ("all_gather", inputs), lambda: list(map(gather, outputs, inputs)), outputs, options
+        )
 
     def reduce_scatter_single(self, output: torch.Tensor, whole: torch.Tensor, options: Any) -> Any:
         return self.reduce_scatter_single_coalesced([output], [whole], options)
@@ -250,7 +254,12 @@ class LockstepBackend(torch_private.Backend):
             if average:
                 output.div_(self.size())
 
-        return self._submit(("reduce_scatter", inputs), lambda: list(map(scatter, outputs, inputs)), outputs, options)
+        return self._submit(
+            ("reduce_scatter", inputs),
+            lambda: list(map(scatter, outputs, inputs)),
+            outputs,
+            options,
+        )
 
     def all_to_all_single(
         self,
@@ -286,7 +295,9 @@ class LockstepBackend(torch_private.Backend):
                 "alltoall", _bytes(mine), sent_bytes, _bytes(dense), received_bytes, None
             )
 
-        return self._submit(("all_to_all", [source]), lambda: _write(output, exchange), [output], options)
+        return self._submit(
+            ("all_to_all", [source]), lambda: _write(output, exchange), [output], options
+        )
 
     def barrier(self, options: Any) -> Work:
         """Completes after the earlier collectives of both libraries."""

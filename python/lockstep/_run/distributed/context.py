@@ -171,13 +171,7 @@ class Context:
                 f"DistributedDataParallel nor FSDP2 on several ranks, and {others}"
             )
         if self.options.settings.get("collectives.lossless", "false") != "false":
-            if self.options.lossless and not CAN_SERVE_CALLS:
-                self.warn_once("collectives.lossless is not applied, because it needs PyTorch 2.9")
-            elif self.options.lossless and not self.has_gathered:
-                self.warn_once(
-                    "collectives.lossless is not applied, because no large all-gather or "
-                    "broadcast recurs between nodes, or the job has a synchronisation rule"
-                )
+            self._warn_if_no_gathers()
         if is_used:
             self.note_noise(self.options.compression.name)
         if self.options.shards_within_nodes and not self.shards:
@@ -185,6 +179,15 @@ class Context:
                 "fsdp.within_nodes is not applied, because the script does not call "
                 "torch.distributed.fsdp.fully_shard(). For FSDP1, switch to FSDP2, under "
                 "Accelerate with `fsdp_version: 2`"
+            )
+
+    def _warn_if_no_gathers(self) -> None:
+        if self.options.lossless and not CAN_SERVE_CALLS:
+            self.warn_once("collectives.lossless is not applied, because it needs PyTorch 2.9")
+        elif self.options.lossless and not self.has_gathered:
+            self.warn_once(
+                "collectives.lossless is not applied, because no large all-gather or broadcast "
+                "recurs between nodes, or the job has a synchronisation rule"
             )
 
     def warn_about_lines(self) -> None:
