@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
+import pathlib
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -64,3 +66,8 @@ def hide_stores() -> None:
     """Omits the stores from the script's listings."""
     patches.wrap("os.scandir", _Entries)
     patches.wrap("os.listdir", lambda call, *a, **k: list(filter(_is_shown, call(*a, **k))))
+    # The pathlib of Python 3.9, 3.10 and 3.13 has kept the original functions in these classes.
+    for owner in vars(pathlib).get("_NormalAccessor"), vars(glob).get("_StringGlobber"):
+        for name in "scandir", "listdir":
+            if hasattr(owner, name):
+                setattr(owner, name, staticmethod(getattr(os, name)))
