@@ -50,7 +50,8 @@ class Catalog {
   void end_launch();
 
   /// Verifies the copies by their hashes, and gives them their names, times and modes. Each replaces only a
-  /// link, or a copy that is `expendable`. Throws Fault::checkpoint.
+  /// link, or a copy that is `expendable`. Outside the place, any other file is set aside. Throws
+  /// Fault::checkpoint.
   void publish(const std::vector<Arrival>& arrivals, const std::set<std::string>& expendable);
   /// Removes the copies at these paths if they are unchanged, and the directories that this leaves empty.
   void remove(const std::set<std::string>& paths);
@@ -69,6 +70,8 @@ class Catalog {
   bool record(const Holding& listed, std::map<std::string, Holding>& held, bool is_running) const;
   void verify(const Arrival& arrival) const;
   void place(const Arrival& arrival, std::map<std::filesystem::path, std::int64_t>& folder_times) const;
+  /// Moves the file that is at the path of `successor` below another root.
+  void set_aside(const Holding& successor, const std::string& root);
   std::error_code write();
 
   std::filesystem::path store_;

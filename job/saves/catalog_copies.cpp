@@ -4,8 +4,10 @@
 
 #include <algorithm>
 #include <array>
+#include <chrono>
 #include <ranges>
 #include <tuple>
+#include <utility>
 
 #include "core/error.h"
 #include "core/system/output.h"
@@ -64,6 +66,25 @@ void Catalog::place(const Arrival& arrival,
   set_time(target, file.time_ns);
 }
 
+void Catalog::set_aside(const Holding& successor, const std::string& root) {
+  const std::filesystem::path from = path_of(successor.path);
+  const std::filesystem::path to = path_of(root) / from.lexically_relative(path_of(successor.root));
+  std::filesystem::create_directories(to.parent_path());
+  std::vector<Holding>& held = inventory_.held;
+  const auto old = std::ranges::find(held, successor.path, &Holding::path);
+  if (old == held.end()) return std::filesystem::rename(from, to);
+  Holding moved = *old;
+  moved.path = path_text_of(to.lexically_relative(store_));
+  moved.root = root;
+  // After a kill, the catalog must know the file at either path.
+  held.push_back(moved);
+  const std::error_code error = write();
+  held.pop_back();
+  if (error) throw std::filesystem::filesystem_error("", store_, error);
+  std::filesystem::rename(from, to);
+  *std::ranges::find(held, successor.path, &Holding::path) = std::move(moved);
+}
+
 void Catalog::publish(const std::vector<Arrival>& arrivals, const std::set<std::string>& expendable) try {
   std::set<std::string> targets;
   for (const Arrival& each : arrivals) {
@@ -76,9 +97,13 @@ void Catalog::publish(const std::vector<Arrival>& arrivals, const std::set<std::
     return targets.contains(old.path) && may_go && is_unchanged(old) &&
            std::filesystem::remove(path_of(old.path));
   });
-  for (const std::string& target : targets)
-    if (std::filesystem::exists(std::filesystem::symlink_status(path_of(target))))
-      throw Error(Fault::checkpoint, path_of(target).string() + " is in the way", "");
+  const auto now = std::chrono::system_clock::now().time_since_epoch();
+  for (const Arrival& each : arrivals) {
+    const std::filesystem::path target = path_of(each.holding.path);
+    if (!std::filesystem::exists(std::filesystem::symlink_status(target))) continue;
+    if (each.holding.root.empty()) throw Error(Fault::checkpoint, target.string() + " is in the way", "");
+    set_aside(each.holding, each.holding.root + "/.superseded-" + std::to_string(now.count()));
+  }
   // The catalog names the copies before they appear, so none is ever taken for the script's own file.
   const std::size_t first = inventory_.held.size();
   for (const Arrival& each : arrivals) {

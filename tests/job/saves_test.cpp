@@ -112,6 +112,17 @@ TEST_F(Replica, never_replaces_a_file_of_the_script) {
   EXPECT_EQ(std::filesystem::file_size(third.site.base / kName), 5U);
 }
 
+TEST_F(Replica, that_is_the_last_copy_makes_way_for_a_later_one_and_stays_known) {
+  const SavedFile later = Disk(2).save("later");
+  second_.catalog.publish({second_.arrival(later, "later", kShelf)}, {});
+  Catalog next(second_.site.store, 1);
+  next.refresh({}, false);
+  Paths hashes;
+  for (const Holding& each : next.inventory().held) hashes.insert(each.file.hash);
+  EXPECT_EQ(hashes, (Paths{file_.hash, later.hash}));
+  EXPECT_EQ(std::filesystem::file_size(second_.site.absolute(*replica_.begin())), 5U);
+}
+
 TEST_F(Replica, that_cannot_be_placed_is_not_reported_but_already_had_its_time) {
   Disk third(2);
   write(third.site.store / kShelf, "a file in place of the shelf");
