@@ -80,6 +80,8 @@ class Job:
         self.saves = collections.defaultdict(Save)  # by launch and step
         self.kept = {}  # the hash of what the script has last written, by disk and path
         self.launches, self.start, self.reached, self.result = 0, 0, 0, None
+        # Only the script knows that its first save is finished, until a step or a stop follows it.
+        self.has_passed_a_save = False
 
     def certain_step(self, hosts):
         """Returns the latest step that these disks have in full, and know to be finished."""
@@ -110,6 +112,7 @@ class Job:
             if path := event.get("wrote"):
                 self.kept[host.identity, path] = event["hash"]
                 self.saves[self.launches, event["step"]].hashes.add(event["hash"])
+            self.has_passed_a_save |= "passed" in event and event["rank"] == 0
             if step := event.get("saved"):
                 save = self.saves[self.launches, step]
                 save.finished.add(event["rank"])
@@ -120,6 +123,7 @@ class Job:
         own = [step for launch, step in self.saves if launch == self.launches]
         self.reached = max([self.start, *own])
         if own and set(codes) == {75}:
+            self.has_passed_a_save = True
             self.saves[self.launches, max(own)].is_agreed = True
         earlier = [key for key in self.saves if key[1] == self.start and key[0] < self.launches]
         if begun and earlier:
@@ -134,6 +138,13 @@ class Job:
             for (disk, path), value in self.kept.items():
                 assert disk != host.identity or digest(host.disk / path) == value, path
 
+    def check_refusal(self, log):
+        # A script that searches must not find a broken save, even if an older one is whole.
+        may_refuse = not (self.certain and self.has_passed_a_save) or self.form in SEARCHES
+        assert may_refuse, f"step {self.certain} was whole"
+        assert "--start-from" in log or "omit --checkpoints" in log, "no option"
+        self.result = "refused"
+
     def check(self, hosts, kind, change, codes, logs):
         begun = self.note(hosts, logs)
         self.note_agreement(begun, codes)
@@ -145,10 +156,7 @@ class Job:
             is_whole = self.saves[self.launches, STEPS].hashes <= contents_of(hosts[:1])
             assert is_whole or change == "full", "the first host lacks a part of the last save"
         elif change != "full" and 6 in codes and not begun:
-            # A script that searches must not find a broken save, even if an older one is whole.
-            assert not self.certain or self.form in SEARCHES, f"step {self.certain} was whole"
-            assert "--start-from" in logs[0] or "omit --checkpoints" in logs[0], "no option"
-            self.result = "refused"
+            self.check_refusal(logs[0])
         elif change != "full":
             assert kind not in ("pause", "none"), "it has failed without a fault"
             assert set(codes) <= ({75} if kind == "SIGTERM" else {0, 4, 137, -9}), "exit code"

@@ -151,6 +151,8 @@ while step < int(steps) and not stops:
     optimizer.zero_grad()
     (model(x + noise) - x).square().mean().backward()
     optimizer.step()
+    if step and step % 5 == 0:
+        say(passed=step)
     step += 1
     time.sleep(1 if step == 7 and "patient" in traits else 0.03)
     if stops or step % 5 == 0:
