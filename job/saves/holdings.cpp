@@ -57,8 +57,13 @@ const Version* Holdings::at(int keeper, const std::string& root, const std::stri
 std::vector<Location> Holdings::sources(const Version& version) const {
   if (version.file.hash.empty()) return version.locations;
   const auto [begin, end] = by_hash_.equal_range(version.file.hash);
-  const auto found = std::ranges::subrange(begin, end) | std::views::values;
-  return {found.begin(), found.end()};
+  const auto hashed = std::ranges::subrange(begin, end) | std::views::values;
+  std::vector<Location> found(hashed.begin(), hashed.end());
+  // A full disk may have told the others a hash that it could not store.
+  for (const Location& each : version.locations)
+    if (each.holding->file.hash.empty() && each.holding->file.size == version.file.size)
+      found.push_back(each);
+  return found;
 }
 
 bool Holdings::is_closed(std::int64_t launch, int writer, const Moment& moment) const {
@@ -87,7 +92,7 @@ std::set<std::string> Holdings::expendable(int keeper) const {
       const auto stands_in = [&](const Location& other) {
         const bool is_in_own_place = other.keeper == keeper && other.holding->root.empty();
         const bool is_original = !other.holding->is_copy;
-        return !version.file.hash.empty() && other.holding->file.name == version.file.name &&
+        return !other.holding->file.hash.empty() && other.holding->file.name == version.file.name &&
                (is_original || (is_in_own_place && !copy.holding->root.empty()));
       };
       if (version.is_removed || std::ranges::any_of(sources(version), stands_in))

@@ -39,7 +39,7 @@ class Holdings {
   [[nodiscard]] std::vector<const Version*> named(const std::string& name) const;
   /// Returns the version that a disk has under this root and name, or null.
   [[nodiscard]] const Version* at(int keeper, const std::string& root, const std::string& name) const;
-  /// Returns all files with the contents of this version, whoever has written them.
+  /// Returns all files with the contents of this version, whoever has written them. Some may lack a hash.
   [[nodiscard]] std::vector<Location> sources(const Version& version) const;
 
   /// Returns whether all that the writer has saved at this moment of the launch is known.

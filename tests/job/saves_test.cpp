@@ -75,6 +75,14 @@ TEST_F(Replica, with_its_original_is_expendable_and_alone_is_not) {
   EXPECT_EQ(Holdings({second_.catalog.inventory()}).expendable(1), Paths());
 }
 
+TEST_F(Replica, stays_while_its_original_lacks_a_hash_although_that_is_a_source) {
+  Inventory first = first_.catalog.inventory();
+  first.held[0].file.hash.clear();
+  const Holdings holdings({first, second_.catalog.inventory()});
+  EXPECT_EQ(holdings.sources(*holdings.named(kName).at(0)).size(), 2U);
+  EXPECT_EQ(holdings.expendable(1), Paths());
+}
+
 TEST_F(Replica, of_a_file_that_the_script_has_removed_is_expendable) {
   std::filesystem::remove_all(first_.site.base / "step-1");
   first_.catalog.refresh({}, false);
