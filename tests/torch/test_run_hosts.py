@@ -295,6 +295,32 @@ def test_overwritten_shards_are_never_mixed_with_outdated_copies(scripts):
     assert on_disks(scripts, "ac", *command).count("begins at step 4.") == 2
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("pointer", ["link", "text"])
+def test_a_script_finds_the_earlier_save_to_which_latest_still_points(scripts, pointer):
+    follows = """
+    read = os.readlink if sys.argv[1] == "link" else lambda path: open(path).read()
+    if os.path.lexists("ckpt/latest"):
+        state = torch.load(f"ckpt/{read('ckpt/latest')}/rank-{rank}.pt")
+        print(f"begins at step {state['step']}.")
+        sys.exit()
+    for done in range(1, 12):
+        step(), time.sleep(0.02)
+        if done % 4 == 0:
+            os.makedirs(folder := f"ckpt/step-{done}")
+            state = dict(model=net.state_dict(), optimizer=optimizer.state_dict(), step=done)
+            torch.save(state, f"{folder}/rank-{rank}.pt")
+        if (done, rank, sys.argv[1]) == (4, 0, "link"):
+            os.symlink("step-4", "ckpt/latest")
+        elif (done, rank) == (4, 0):
+            print("step-4", end="", file=open("ckpt/latest", "w"), flush=True)
+    """
+    scripts.write(DDP_SCRIPT, follows)
+    command = "--checkpoints=ckpt", "../train.py", pointer
+    on_disks(scripts, "ab", *command)
+    assert on_disks(scripts, "ba", *command).count("begins at step 4.") == 2
+
+
 OWN_FILE_UNDER_ONE_NAME = """
     state = torch.load(f"{sys.argv[1]}/shard.pt") if sys.argv[1:] else dict(step=0, writer=rank)
     print(f"rank {rank} begins at step {state['step']} of writer {state['writer']}.")

@@ -87,6 +87,7 @@ class Candidate:
     is_aside: bool = False  # in a side directory; see listing.py
     elsewhere: tuple[str, ...] = ()  # the files that the disks of other hosts contribute
     missing: str = ""  # describes a shard that no disk has
+    postdates_record: bool = False  # it was saved after this disk had ceased to be that of rank 0
 
     @property
     def is_directory(self) -> bool:

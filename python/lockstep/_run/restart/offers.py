@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 import shlex
 import time
 from collections.abc import Iterator
@@ -25,6 +26,9 @@ from .record import Record, records_beside
 from .resumption import SCRATCH, apply_start_from, resume_path
 from .saves import now
 from .survey import Json, Listed, Survey
+
+LATEST_NAME = re.compile(r"(?<![a-z])(last|latest)(?![a-z])", re.IGNORECASE)
+POINTER_BYTES = 256  # a link, or a file with the name of a save, is no larger
 
 
 @dataclass
@@ -65,6 +69,11 @@ class Offer:
 
 def _is_numbered_directory(seed: Json) -> bool:
     return "is_directory" in seed and without_numbers(seed["name"]) != seed["name"]
+
+
+def _pointers_in(manifest: Json) -> set[str]:
+    small = (name for name, (size, _) in manifest["members"].items() if size <= POINTER_BYTES)
+    return {name for name in small if LATEST_NAME.search(os.path.basename(name))}
 
 
 class Offers:
@@ -158,7 +167,10 @@ class Offers:
             self.broken[candidate.path] = listed
         inner = {os.path.relpath(k, name): v for k, v in manifest["members"].items()}
         others = (k for k, v in inner.items() if k[:2] != ".." and candidate.versions.get(k) != v)
-        return replace(candidate, elsewhere=tuple(others), missing=missing)
+        is_later = self.survey.postdates_record(manifest["launch"]["number"])
+        return replace(
+            candidate, elsewhere=tuple(others), missing=missing, postdates_record=is_later
+        )
 
     def _offer(self, root: str) -> Offer:
         """Runs the finder on one of this disk's roots."""
@@ -326,7 +338,22 @@ class Offers:
                 manifest = self.survey.store.ask("manifest", each.seed)
                 if manifest and manifest["launch"]["number"] >= self.set_aside_before:
                     found.append((manifest["launch"]["number"], -each.seed["keeper"], each.seed))
-        return [seed for *_, seed in sorted(found, key=lambda each: each[:2])]
+        newer = [seed for *_, seed in sorted(found, key=lambda each: each[:2])]
+        return newer if self.needs_path else self._pointed_to(latest) + newer
+
+    def _pointed_to(self, latest: Offer) -> list[Json]:
+        """Returns the seeds of the saves to which links or files such as `latest` still lead,
+        because the script was killed before it had pointed them to the latest save."""
+        pointers = []
+        for each in self.saves:
+            manifest = self.survey.store.ask("manifest", each.seed)
+            if manifest and not manifest["missing"]:
+                age = manifest["launch"]["number"], manifest["step"]
+                names = _pointers_in(manifest) - set(latest.members)
+                pointers += [(age, name, each.seed) for name in names]
+        pointers.sort(key=lambda each: each[:2])
+        targets = {name: seed for age, name, seed in pointers if age[0] >= self.set_aside_before}
+        return list(targets.values())
 
     def begin_launch(self, latest: Offer) -> None:
         """Collective. Records this launch on each disk. Raises LockstepError on all ranks if that

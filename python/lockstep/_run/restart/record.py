@@ -154,6 +154,8 @@ class Record:
 
     def may_be_cut(self, candidate: Candidate) -> bool:
         """Returns whether a launch may have been killed while it was writing this candidate."""
+        if candidate.postdates_record:
+            return False
         path = str(candidate.path)
         is_new = self.phase == TRAINING and self.seen.get(path) != candidate.signature
         return is_new or self.suspects.get(path) == candidate.signature

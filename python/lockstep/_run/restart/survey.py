@@ -96,6 +96,12 @@ class Survey:
                 self.ledger.write(self.store.path / LEDGER_FILE)
         self.ledger.write(self.ledger_file)
 
+    def postdates_record(self, launch: int) -> bool:
+        """Returns whether this disk's record of saves, if any, ends before that launch."""
+        launches = (Launch(*each) for _, each in self.ledger.launches)
+        recorded = max((each.number for each in launches if each.keeper == 0), default=0)
+        return self.directory.disks.are_separate and launch > recorded
+
     def name_of(self, path: Path, root: str = "") -> str:
         return os.path.relpath(path, root + os.path.abspath(self.place.base))
 
