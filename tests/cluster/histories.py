@@ -46,7 +46,8 @@ def digest(path):
 
 
 def contents_of(hosts):
-    return {digest(each) for host in hosts for each in host.files()}
+    """Returns the hashes of the files, except unfinished copies, which have no suffix yet."""
+    return {digest(each) for host in hosts for each in host.files() if "." in each.name}
 
 
 @functools.cache
@@ -99,6 +100,11 @@ class Job:
         self.before &= contents_of(Host.everyone)
         self.launch = Launch(program, hosts, *self.options, SCRIPT, self.words, STEPS, fault)
 
+    def drop(self, host, path):
+        """Forgets a file that the script removes. It may stand for the original of a lost disk."""
+        others = [each.identity for each in Host.everyone if each is not host]
+        self.kept = {k: v for k, v in self.kept.items() if k[1] != path or k[0] in others}
+
     def note(self, hosts, logs):
         """Adds the events of a launch. Returns the step at which each rank has begun."""
         events = [(host, each) for host, log in zip(hosts, logs) for each in events_in(log)]
@@ -108,7 +114,7 @@ class Job:
         for host, event in events:
             assert event.get("loads", event["rank"]) == event["rank"], "a rank has another's part"
             if path := event.get("drops"):
-                self.kept.pop((host.identity, path), None)
+                self.drop(host, path)
             if path := event.get("wrote"):
                 self.kept[host.identity, path] = event["hash"]
                 self.saves[self.launches, event["step"]].hashes.add(event["hash"])
