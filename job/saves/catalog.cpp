@@ -114,6 +114,12 @@ bool Catalog::confirm(Holding& recorded, const Holding& now) const {
   const SavedFile& file = recorded.file;
   if (file.size != now.file.size || file.link != now.file.link) return false;
   if (recorded.changed_ns == now.changed_ns) return true;
+  // After a restart, a script that sets the dates of its files may repeat both the bytes and the date. The
+  // number of a launch is the time at which it began.
+  const bool has_set_date = file.time_ns < file.launch.number || file.time_ns > now.changed_ns;
+  const bool has_changed_in_training =
+      clocks_ && clocks_->moment_of(now.changed_ns).is_known() && !clocks_->has_ended_before(now.changed_ns);
+  if (has_set_date && has_changed_in_training && recorded.root.empty()) return false;
   // A chmod or a move to another disk changes the status, and tar keeps only whole seconds.
   const bool has_time =
       now.file.time_ns == file.time_ns || now.file.time_ns == file.time_ns / kNanoseconds * kNanoseconds;

@@ -63,7 +63,7 @@ class Catalog {
   /// Returns the file as it is now, with no origin and no hash.
   [[nodiscard]] std::optional<Holding> inspect(Holding holding) const;
   [[nodiscard]] bool is_unchanged(const Holding& holding) const;
-  /// Returns whether the file still has the recorded contents. It hashes the file if only its status differs.
+  /// Returns whether the file is still the recorded write. It hashes the file if only its status differs.
   [[nodiscard]] bool confirm(Holding& recorded, const Holding& now) const;
   void find_origin(Holding& holding) const;
   /// Adds or updates a listed file. Returns false if it is left out as part of an unfinished save.

@@ -2,10 +2,13 @@
 // exists.
 #include <gtest/gtest.h>
 
+#include <chrono>
+#include <cstdint>
 #include <filesystem>
 #include <fstream>
 #include <set>
 #include <string>
+#include <thread>
 
 #include "core/error.h"
 #include "job/saves/catalog.h"
@@ -139,6 +142,26 @@ TEST_F(Replica, that_cannot_be_placed_is_not_reported_but_already_had_its_time) 
   EXPECT_TRUE(third.catalog.inventory().held.empty());
   EXPECT_EQ(std::filesystem::last_write_time(arrival.partial),
             std::filesystem::last_write_time(first_.site.base / kName));
+}
+
+TEST(DatedFile, written_again_with_the_same_bytes_and_date_belongs_to_the_later_launch) {
+  Disk disk(0);
+  const std::filesystem::path file = disk.site.base / kName;
+  const auto date = std::filesystem::file_time_type::clock::now() - std::chrono::hours(1);
+  for (int launch = 0; launch < 2; ++launch) {
+    const std::int64_t began_ns =
+        std::chrono::system_clock::now().time_since_epoch() / std::chrono::nanoseconds(1);
+    ClockWriter clock(disk.site.store, began_ns, 0);
+    clock.tick(0, 0);
+    clock.tick(1, 1);
+    std::this_thread::sleep_for(std::chrono::milliseconds(50));  // the times of files lag by a jiffy
+    write(file, "one");
+    std::filesystem::last_write_time(file, date);
+    disk.catalog.read_clocks({{began_ns, {.number = began_ns}}});
+    disk.catalog.refresh({disk.listing(kName, "")}, false);
+    disk.catalog.hash({kName});
+    EXPECT_EQ(disk.catalog.inventory().held.at(0).file.launch.number, began_ns);
+  }
 }
 
 /// Returns whether the store keeps its replicas at the next launch, after this change to the place.
