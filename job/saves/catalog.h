@@ -50,7 +50,8 @@ class Catalog {
   void end_launch();
 
   /// Verifies the copies by their hashes, and gives them their names, times and modes. Each replaces only a
-  /// link, or a copy that is `expendable`. Throws Fault::checkpoint.
+  /// link, or a copy that is `expendable`. Outside the place, any other file is set aside. Throws
+  /// Fault::checkpoint.
   void publish(const std::vector<Arrival>& arrivals, const std::set<std::string>& expendable);
   /// Removes the copies at these paths if they are unchanged, and the directories that this leaves empty.
   void remove(const std::set<std::string>& paths);
@@ -62,13 +63,15 @@ class Catalog {
   /// Returns the file as it is now, with no origin and no hash.
   [[nodiscard]] std::optional<Holding> inspect(Holding holding) const;
   [[nodiscard]] bool is_unchanged(const Holding& holding) const;
-  /// Returns whether the file still has the recorded contents. It hashes the file if only its status differs.
+  /// Returns whether the file is still the recorded write. It hashes the file if only its status differs.
   [[nodiscard]] bool confirm(Holding& recorded, const Holding& now) const;
   void find_origin(Holding& holding) const;
   /// Adds or updates a listed file. Returns false if it is left out as part of an unfinished save.
   bool record(const Holding& listed, std::map<std::string, Holding>& held, bool is_running) const;
   void verify(const Arrival& arrival) const;
   void place(const Arrival& arrival, std::map<std::filesystem::path, std::int64_t>& folder_times) const;
+  /// Moves the file that is at the path of `successor` below another root.
+  void set_aside(const Holding& successor, const std::string& root);
   std::error_code write();
 
   std::filesystem::path store_;

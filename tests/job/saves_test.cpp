@@ -2,10 +2,13 @@
 // exists.
 #include <gtest/gtest.h>
 
+#include <chrono>
+#include <cstdint>
 #include <filesystem>
 #include <fstream>
 #include <set>
 #include <string>
+#include <thread>
 
 #include "core/error.h"
 #include "job/saves/catalog.h"
@@ -75,6 +78,14 @@ TEST_F(Replica, with_its_original_is_expendable_and_alone_is_not) {
   EXPECT_EQ(Holdings({second_.catalog.inventory()}).expendable(1), Paths());
 }
 
+TEST_F(Replica, stays_while_its_original_lacks_a_hash_although_that_is_a_source) {
+  Inventory first = first_.catalog.inventory();
+  first.held[0].file.hash.clear();
+  const Holdings holdings({first, second_.catalog.inventory()});
+  EXPECT_EQ(holdings.sources(*holdings.named(kName).at(0)).size(), 2U);
+  EXPECT_EQ(holdings.expendable(1), Paths());
+}
+
 TEST_F(Replica, of_a_file_that_the_script_has_removed_is_expendable) {
   std::filesystem::remove_all(first_.site.base / "step-1");
   first_.catalog.refresh({}, false);
@@ -112,6 +123,17 @@ TEST_F(Replica, never_replaces_a_file_of_the_script) {
   EXPECT_EQ(std::filesystem::file_size(third.site.base / kName), 5U);
 }
 
+TEST_F(Replica, that_is_the_last_copy_makes_way_for_a_later_one_and_stays_known) {
+  const SavedFile later = Disk(2).save("later");
+  second_.catalog.publish({second_.arrival(later, "later", kShelf)}, {});
+  Catalog next(second_.site.store, 1);
+  next.refresh({}, false);
+  Paths hashes;
+  for (const Holding& each : next.inventory().held) hashes.insert(each.file.hash);
+  EXPECT_EQ(hashes, (Paths{file_.hash, later.hash}));
+  EXPECT_EQ(std::filesystem::file_size(second_.site.absolute(*replica_.begin())), 5U);
+}
+
 TEST_F(Replica, that_cannot_be_placed_is_not_reported_but_already_had_its_time) {
   Disk third(2);
   write(third.site.store / kShelf, "a file in place of the shelf");
@@ -120,6 +142,26 @@ TEST_F(Replica, that_cannot_be_placed_is_not_reported_but_already_had_its_time) 
   EXPECT_TRUE(third.catalog.inventory().held.empty());
   EXPECT_EQ(std::filesystem::last_write_time(arrival.partial),
             std::filesystem::last_write_time(first_.site.base / kName));
+}
+
+TEST(DatedFile, written_again_with_the_same_bytes_and_date_belongs_to_the_later_launch) {
+  Disk disk(0);
+  const std::filesystem::path file = disk.site.base / kName;
+  const auto date = std::filesystem::file_time_type::clock::now() - std::chrono::hours(1);
+  for (int launch = 0; launch < 2; ++launch) {
+    const std::int64_t began_ns =
+        std::chrono::system_clock::now().time_since_epoch() / std::chrono::nanoseconds(1);
+    ClockWriter clock(disk.site.store, began_ns, 0);
+    clock.tick(0, 0);
+    clock.tick(1, 1);
+    std::this_thread::sleep_for(std::chrono::milliseconds(50));  // the times of files lag by a jiffy
+    write(file, "one");
+    std::filesystem::last_write_time(file, date);
+    disk.catalog.read_clocks({{began_ns, {.number = began_ns}}});
+    disk.catalog.refresh({disk.listing(kName, "")}, false);
+    disk.catalog.hash({kName});
+    EXPECT_EQ(disk.catalog.inventory().held.at(0).file.launch.number, began_ns);
+  }
 }
 
 /// Returns whether the store keeps its replicas at the next launch, after this change to the place.
