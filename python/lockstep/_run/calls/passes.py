@@ -126,16 +126,16 @@ class Passes(Isolated):
     def _continue_tracing(self) -> None:
         """Starts or ends an observation, or starts a trace. This follows a pass, so that a forward
         pass and its recomputation are both observed."""
+        self.awaited = set()
         if any(each.is_observing for each in self.sums):
             self.provenance = self.trace = self.trace or self._new_mode()
             return
         self.stop_tracing()
-        sites = self.traced.pop(self.marks.passes_in_step, set())
-        self.awaited = {each for each in sites if each.needs_trace}
-        if self.awaited and self.trace is None and (trace := self._new_mode()):
-            for parameter in (each for site in self.awaited for each in site.parameters()):
+        sites = {e for e in self.traced.pop(self.marks.passes_in_step, ()) if e.needs_trace}
+        if sites and self.trace is None and (trace := self._new_mode()):
+            for parameter in (each for site in sites for each in site.parameters()):
                 trace.note_gradient(parameter, parameter.grad)
-            self.trace = trace
+            self.trace, self.awaited = trace, sites
 
     def _new_mode(self) -> Provenance | None:
         """Returns an active Provenance, or None while the script has a dispatch mode of its own."""
@@ -145,11 +145,13 @@ class Passes(Isolated):
         return mode
 
     def trace_for(self, site: Site, device: torch.device) -> Provenance | None:
-        """Returns the trace that has led to a call of this site, and plans the next one."""
+        """Returns the trace that has begun with this site's gradients, if any, and plans the next
+        one. Any other trace may not know them."""
         if site.needs_trace and device.type == "cuda":
             self.traced.setdefault(self.marks.passes_in_step, set()).add(site)
-            self.awaited.discard(site)
-        return self.trace
+        is_awaited = site in self.awaited
+        self.awaited.discard(site)
+        return self.trace if is_awaited else None
 
     def end_trace(self) -> None:
         if self.provenance is None:
