@@ -113,7 +113,7 @@ def precede_operator(operator: Operator, kernel: Kernel) -> None:
 def is_subgroup_of_world(group: Any) -> bool:
     """Returns whether all members of a process group are ranks of the default group. A group with
     other processes, such as inference servers, has met in another store."""
-    world = dist.distributed_c10d._world
+    world: Any = dist.distributed_c10d._world
     if group not in world.pg_map or group not in world.pg_group_ranks:
         return False
     stores = [world.pg_map[each][1] for each in (group, dist.group.WORLD)]
@@ -132,12 +132,13 @@ def without_subclass(tensor: torch.Tensor) -> torch.Tensor:
 
 def begin_profiler_event(name: str, tensors: Sequence[torch.Tensor]) -> Callable[[], None]:
     """Begins an event of torch.profiler, and returns what ends it, on any thread."""
-    handle = torch.autograd._record_function_with_args_enter(name, *tensors)
-    return functools.partial(torch.autograd._record_function_with_args_exit, handle)
+    autograd: Any = torch.autograd
+    handle = autograd._record_function_with_args_enter(name, *tensors)
+    return functools.partial(autograd._record_function_with_args_exit, handle)
 
 
 def is_profiling() -> bool:
-    return torch.autograd._profiler_enabled()
+    return bool(vars(torch.autograd)["_profiler_enabled"]())
 
 
 def is_computed(tensor: torch.Tensor) -> bool:

@@ -1,5 +1,6 @@
 #include <gtest/gtest.h>
 
+#include <algorithm>
 #include <array>
 #include <barrier>
 #include <random>
@@ -104,7 +105,7 @@ TEST(Rounds, AnIdleLaneSkipsMostRoundsAndWakesAgain) {
 constexpr std::array<SiteCall, 8> kCalls{{{0, 0}, {0, 1}, {1, 3}, {0, 2}, {0, 0}, {0, 1}, {1, 3}, {0, 2}}};
 
 TEST(SiteOrder, EachShapeRepeatsItsOwnSitesAlsoAfterAnIncompleteRepetition) {
-  SiteOrder order(std::span(kCalls).first(5));
+  SiteOrder order{std::span(kCalls).first(5)};
   for (const int site : {1, 2, 0, 1}) {
     EXPECT_EQ(order.expected(0), site);
     EXPECT_EQ(order.advance(0, {}, 2), site);

@@ -54,6 +54,7 @@ class Origin(NamedTuple):
     offset: int  # in that gradient
     home: str  # one of HOMES, if the call has that very memory, and else ""
     is_summed: bool  # it has already been summed over other ranks
+    others: Sequence[Tensor]  # the parameters of the other rows
 
 
 Found = dict[Segment, Origin]
@@ -90,7 +91,8 @@ def gradients_in(call: Call, provenance: Provenance, least: int) -> Found:
                 offset = runs[0].offset + start - starts[0][current[0]]
                 home = next((each for each in HOMES if _is_home(matrices[0], each, first_row)), "")
                 is_summed = runs[0].source in provenance.summed
-                found[Segment(index, start, stop)] = Origin(matrices[0], offset, home, is_summed)
+                origin = Origin(matrices[0], offset, home, is_summed, matrices[1:])
+                found[Segment(index, start, stop)] = origin
     return found
 
 
@@ -100,6 +102,7 @@ class Check:
     def __init__(self, segment: Segment, origin: Origin) -> None:
         self.segment, self.home = segment, origin.home
         self.parameter = weakref.ref(origin.parameter)
+        self.all_parameters = [self.parameter, *map(weakref.ref, origin.others)]
         # A pass does not deliver the values of an earlier sum, or those that a layer has added to
         # `main_grad` itself.
         is_delivered = not origin.is_summed and getattr(origin.parameter, MAIN_GRAD, None) is None
@@ -130,7 +133,9 @@ class Site:
                 yield each.parameter(), each.witness.see
 
     def parameters(self) -> list[Tensor]:
-        return [alive for each in self.checks if (alive := each.parameter()) is not None]
+        """Returns the parameters of all rows, each once."""
+        held = (each() for check in self.checks for each in check.all_parameters)
+        return list({id(each): each for each in held if each is not None}.values())
 
     def confirms(self, call: Call, trace: Provenance | None) -> bool:
         """Returns whether the call has the expected gradients. `trace` has seen the operators since

@@ -83,7 +83,8 @@ class Average:
         self.has_connection = peers is None
         self.group: Any = peers or context.groups.connect(members, settings, name="compression")
         self.key = context.stored.key_of(members, len(set(nodes)))
-        self.deciders, self.layout = self.group, (members, list(model))
+        self.deciders: Any = self.group
+        self.layout = members, list(model)
         if setting.levels and len(model) > len(members):
             self.deciders = context.groups.connect(sorted(model), settings, name="compression")
         self.choice = Choice(setting.name, self.deciders, self._sum, context.directory.print)
