@@ -117,7 +117,7 @@ TEST(SiteOrder, EachShapeRepeatsItsOwnSitesAlsoAfterAnIncompleteRepetition) {
 
 TEST(SiteOrder, OnlyAUnanimousDoubtChangesTheSite) {
   SiteOrder order(kCalls);
-  EXPECT_EQ(order.advance(0, {.doubts = 2, .site = 2 * kNoSite, .squared_site = 2}, 2), kNoSite);
+  EXPECT_EQ(order.advance(0, {.doubts = 2, .site = kNoSite + kNoSite, .squared_site = 2}, 2), kNoSite);
   EXPECT_EQ(order.advance(0, {.doubts = 2, .site = 0 + 2, .squared_site = 0 + 4}, 2), kNoSite);
   EXPECT_EQ(order.advance(0, order.ballot(0, 2), 2), 0);
   EXPECT_EQ(order.advance(0, {.doubts = 2, .site = 4, .squared_site = 8}, 2), 2);
