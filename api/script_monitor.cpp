@@ -48,17 +48,17 @@ class ScriptMonitor {
       status.samples_per_s = 1e3 * samples.get<double>() / status.step_ms;
     Json reply = request.value("last", false) ? conclude(status, facts)
                                               : Json{{"line", monitor_.announce(status.verdict)}};
-    write(status, request.at("status").at("earlier_steps"));
+    write(status, request.at("status").at("earlier_steps"));  // a full disk must not end the training
     return reply;
   }
 
-  /// Replaces status.json, which for a script has one more field than write_status() writes.
-  void write(const trainer::LiveStatus& status, std::int64_t earlier_steps) const {
+  /// Replaces status.json, which for a script has one more field than write_status() writes. Returns false
+  /// if it cannot.
+  bool write(const trainer::LiveStatus& status, std::int64_t earlier_steps) {
     Json fields = trainer::JsonFields::write(status);
     fields["earlier_steps"] = earlier_steps;
     const std::string text = fields.dump(-1, ' ', false, Json::error_handler_t::replace) + "\n";
-    // A full disk must not end the training.
-    static_cast<void>(replace_file(directory_ + "/" + trainer::kStatusFile, text));
+    return !replace_file(directory_ + "/" + trainer::kStatusFile, text);
   }
 
   static trainer::JobFacts facts_in(const Json& request) {

@@ -40,7 +40,7 @@ NOT_PYTORCH = {
         "_computed _defaults _enable_compute_groups _groups _groups_checked _reductions "
         "_update_count"
     ),
-    "pathlib": "_normal_accessor",
+    "pathlib": "_normal_accessor _NormalAccessor _StringGlobber",
     "pickles": "_load_from_bytes",
     "webdataset": "_shuffle",
 }
@@ -135,7 +135,7 @@ def test_every_name_of_the_module_is_tested():
     defined = set(re.findall(r"^(?:def |class )?([A-Za-z]\w*)(?:\(|:| =)", source, re.M))
     tests = "".join(e.read_text() for e in Path(__file__).parent.glob("test_torch_private*.py"))
     tested = set(re.findall(r"\bprivate(?:_fsdp|_dispatch)?\.(\w+)", tests))
-    assert defined - tested == {"F", "Scope", "Tensors"}  # only for annotations
+    assert defined - tested == {"F", "Kernel", "Scope", "Tensors"}  # only for annotations
 
 
 # Tensors and kernels

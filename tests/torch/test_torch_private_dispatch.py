@@ -52,6 +52,9 @@ def test_a_group_names_its_backend(world):
 def test_kernels_precede_a_collective_and_the_wait_for_a_functional_one(world):
     operators, seen = {each.name: each for each in private_dispatch.collective_operators()}, []
     assert {"allreduce_", "barrier", "send", "scatter_"} <= operators.keys()
+    assert operators["send"] == private_dispatch.Operator(
+        "c10d", "send", ["tensors", "process_group", "dst", "tag"], 1
+    )
     functional, name = getattr(torch.ops, private_dispatch.FUNCTIONAL), world.group_name
     chosen = operators["allreduce_"], private_dispatch.functional_wait()
     for each in chosen:
