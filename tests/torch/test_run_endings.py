@@ -167,3 +167,30 @@ def test_no_host_waits_for_one_that_is_lost_after_the_script(hosts, lost):
     hosts.start("static", [1, 1], actions[1], "shutdown", actions[0])
     codes = hosts.codes()
     assert codes.pop(lost) == -signal.SIGKILL and codes == [0], hosts.log
+
+
+# The first rank of the replacement starts so slowly that it reaches the first host's next store.
+SLOW_PYTHON = """#!/bin/sh
+if [ -n "$RANK" ] && mkdir delayed 2>/dev/null; then
+  until grep -q "restart 1 of" log.0; do sleep 0.1; done
+  sleep 20
+fi
+exec {python} "$@"
+"""
+KILL_THIS_HOST = "os.kill(os.getppid(), signal.SIGKILL), os.kill(os.getpid(), signal.SIGKILL)"
+
+
+@pytest.mark.slow
+def test_a_replacement_that_joins_the_ending_attempt_joins_the_next_one(hosts):
+    hosts.start("static", [1, 1], KILL_THIS_HOST, "atexit")
+    dead = hosts.processes[1]
+    dead.wait(HUNG_S)
+    python = hosts.path / "python"
+    python.write_text(SLOW_PYTHON.format(python=sys.executable))
+    python.chmod(0o755)
+    command = [python if each == sys.executable else each for each in dead.args[:-2]]
+    with open(hosts.path / "log.2", "w") as log:
+        hosts.processes.append(
+            subprocess.Popen([*command, "", "atexit"], cwd=hosts.path, stdout=log, stderr=log)
+        )
+    assert hosts.codes() == [0, -signal.SIGKILL, 0], hosts.log

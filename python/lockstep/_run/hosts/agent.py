@@ -38,6 +38,7 @@ DEPARTURES = signal.SIGTERM, signal.SIGHUP  # an elastic job continues without t
 C10D_PORT, JOIN_WITHIN_S = 29400, 600  # the defaults of --rdzv-backend=c10d
 TOKEN = "lockstep/token"
 LOOK_EVERY_S, TOKEN_LOOKS = 0.25, 20  # the agent that serves a store may connect after the others
+WATCH_TOKEN_EVERY_S = 2
 
 
 class HostsChanged(Exception):
@@ -96,6 +97,7 @@ class Agent:
         self.endpoint: tuple[str, int] | None = None  # of the store, unless that is etcd's
         self.token = ""  # empty if no agent serves the store
         self.serves = False
+        self.is_outdated = False  # this host has joined a store that another has replaced
         self.close_rendezvous: Callable[[], object] = lambda: None
 
     def _facts(self) -> dict[str, Any]:
@@ -110,6 +112,9 @@ class Agent:
             self.command.insert(2, f"--run-dir={self.earlier['run']}")
         threading.Thread(target=self._forward_signals, daemon=True).start()
         code = self._run_torchrun() if self.torchrun else self._run_rank()
+        if self.is_outdated and not (self.was_signalled or self._has_met()):
+            _print("the first host has restarted; repeating the rendezvous")
+            self._restart(self.restarts)
         if code < 0:
             _print(f"a rank on {socket.gethostname()} was killed by {signal.Signals(-code).name}")
             code = 128 - code  # as a shell reports a signal
@@ -343,3 +348,13 @@ class Agent:
             for _ in range(TOKEN_LOOKS):
                 self.token = self.token or peek(store, TOKEN) or ""
                 time.sleep(LOOK_EVERY_S)
+        self._watch_token()
+
+    def _watch_token(self) -> None:
+        """Kills the ranks if the store is replaced before they have met the others. A host that
+        replaces a dead one may join the attempt that is ending, and would wait for it in vain."""
+        while self.token and not self.serves and not self._has_met():
+            self.is_outdated = self.is_outdated or self._read_token() not in ("", self.token)
+            if self.is_outdated and not self._has_met() and _signal_ranks(signal.SIGKILL):
+                return
+            time.sleep(WATCH_TOKEN_EVERY_S)

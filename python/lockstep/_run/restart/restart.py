@@ -109,6 +109,8 @@ class Restart(Observer):
         """Collective, after the script. Copies the latest checkpoint to the first disk, or after a
         stop to all, as a host may not come back. mpirun and Slurm leave no time after a stop."""
         self.replication.finish()
+        if not reason:  # the end removes the replicas, so their step no longer holds
+            self.replication.status = None
         has_time = not reason or (job.hosts is not None and reason in ("SIGTERM", "SIGUSR1"))
         if not (has_time and self.survey.resumes and self.survey.disks.are_separate):
             return
