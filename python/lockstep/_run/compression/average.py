@@ -383,7 +383,7 @@ class Average:
             return True
         own = self.context.directory.step if self.context.directory.step or optimizers() else -1
         before, self.counted = self.counted, max(self.deciders.allgather_object(own))
-        return self.counted != before or self.counted < 0
+        return bool(self.counted != before or self.counted < 0)
 
     def _release_abandoned(self) -> None:
         """Collective. Releases the earlier models of this group that all its ranks have dropped.
