@@ -46,7 +46,7 @@ LimitNews Limits::resume(const TensorLevels& limits, std::int64_t step) {
 
 LimitNews Limits::update(std::span<const Share> shares, std::int64_t step) {
   std::vector<Verdict> verdicts;
-  for (const Share& share : shares) verdicts.push_back(judge(share, step));
+  for (const Share& share : shares) verdicts.push_back(evaluate(share, step));
   const TensorLevels before = coarsest_;
   retry_exact_tensors(step);
 
@@ -101,7 +101,7 @@ std::string Limits::harm_at(const Share& share, std::size_t level, double growth
   return harm(share, rules_.two_bit_share, growth);
 }
 
-Limits::Verdict Limits::judge(const Share& share, std::int64_t step) const {
+Limits::Verdict Limits::evaluate(const Share& share, std::int64_t step) const {
   const std::size_t level = measured_level(share);
   const std::string measured = harm_at(share, level, 1);
   if (!measured.empty()) return {.limit = level - 1, .reason = measured, .is_harmed = true};

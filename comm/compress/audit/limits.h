@@ -83,7 +83,7 @@ class Limits {
 
   [[nodiscard]] std::size_t measured_level(const Share& share) const;
   [[nodiscard]] std::string harm_at(const Share& share, std::size_t level, double growth) const;
-  [[nodiscard]] Verdict judge(const Share& share, std::int64_t step) const;
+  [[nodiscard]] Verdict evaluate(const Share& share, std::int64_t step) const;
   [[nodiscard]] bool is_agreed(const std::string& name, std::size_t limit);
   void begin_rest(const std::string& name, std::int64_t step);
   void retry_exact_tensors(std::int64_t step);

@@ -221,11 +221,6 @@ class Group:
         self.start_sum(Buffer(*sums.buffer_info(), I64, HOST))()
         return sums.tolist()
 
-    def agrees_on(self, value: int) -> bool:
-        """Returns whether all ranks pass the same small value: their variance is then zero."""
-        total, squares = self.sum_integers([value, value**2])
-        return total**2 == self.place.size * squares
-
     def broadcast_into(self, data: ctypes.Array[c_char], root: int, tag: str) -> None:
         self.call("broadcast", _bytes_of(data), root, tag.encode())
 

@@ -221,12 +221,11 @@ def install(context: Context) -> None:
             _compress(context, root, passes)
 
     def patch() -> None:
-        if within_nodes is not None and not patches.missing(patches.FSDP_START, FULLY_SHARD):
-            patches.wrap(FULLY_SHARD, within_nodes.shard)
-        if patches.missing(FULLY_SHARD):  # FSDP2 is there from PyTorch 2.6 on
+        if patches.missing(FULLY_SHARD, patches.FSDP_START):  # FSDP2 is there from PyTorch 2.6 on
             return
-        if not patches.missing(patches.FSDP_START):
-            patches.wrap(patches.FSDP_START, initialise_and_prepare)
+        patches.wrap(patches.FSDP_START, initialise_and_prepare)
+        if within_nodes is not None:
+            patches.wrap(FULLY_SHARD, within_nodes.shard)
         if context.compresses and not patches.missing(*NEEDED):
             patches.precede(patches.FSDP_REDUCE, passes.before_reduce)
             if context.options.compression.levels:
