@@ -212,3 +212,22 @@ def test_more_workers_than_a_job_has_cpus_for_need_cpus_per_rank(scripts, cpus):
     )
     assert "num_workers of the DataLoader from 0 to 2" in scripts.log
     assert ("--cpus-per-rank 3" in scripts.log) == (cpus == 2)
+
+
+def test_the_work_of_lockstep_after_an_update_is_no_line_of_the_script(scripts):
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        from lockstep._run.supervision.drift import Drift
+        Drift.after_step = lambda *_: __import__("threading").Event().wait(0.04)
+        Drift.after_step.__code__ = Drift.after_step.__code__.replace(co_filename=torch.__file__)
+        for _ in range(25):
+            time.sleep(0.06)
+            step()
+        """,
+    )
+    scripts.run(ranks=2)
+    lines = scripts.read("summary.json")["verdict"]["lines"]
+    source = (scripts.path / "train.py").read_text().splitlines()
+    named = [source[each["line"] - 1].strip() for each in lines]
+    assert "time.sleep(0.06)" in named and "optimizer.step()" not in named

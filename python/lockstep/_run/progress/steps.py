@@ -134,3 +134,7 @@ class Steps:
             self._after_step(optimizer)
         if not optimizers:
             replay(graph, *arguments, **keywords)
+
+
+# All that Lockstep does before and after an update runs within these.
+STEP_HOOKS = Steps._before_step.__code__, Steps._after_step.__code__, Steps._complete.__code__

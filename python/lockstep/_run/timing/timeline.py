@@ -24,6 +24,7 @@ import torch
 from ..._base.lines import MOST_SAMPLES, Sample, Stack
 from ..._base.swallowed import raise_if_own_bug
 from ..isolation import FAULTS
+from ..progress.steps import STEP_HOOKS
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -97,8 +98,10 @@ class Timeline:
         self.failure = self.failure or repr(error)
         raise_if_own_bug(error)
 
-    def add_sample(self, sample: Sample, _: Stack) -> None:
+    def add_sample(self, sample: Sample, stack: Stack) -> None:
         """Keeps a stack sample of the current activity. The sampler's thread calls it."""
+        if self.activity == OTHER and any(code in STEP_HOOKS for code, _ in stack):
+            sample = Sample(sample.seconds)  # Lockstep's own work is not that of the script's line
         if self.thread and len(self.new_samples) + len(self.step_samples) < MOST_SAMPLES:
             self.new_samples.append((0.0 if self.stream is None else perf_counter(), sample))
 
