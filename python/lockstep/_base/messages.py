@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import ast
+import contextlib
 import functools
+import linecache
 import os
 import re
 import sys
 import sysconfig
 import traceback
 from collections.abc import Callable, Iterable
+from types import FrameType
 from typing import Any, Literal
 
 from .library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, library
@@ -92,6 +96,22 @@ def percent(fraction: float) -> str:
     if fraction < 0.1:
         return f"{100 * fraction:.2g} %"
     return f"{100 * fraction:.0f} %" if fraction < 100 else "orders of magnitude"
+
+
+def running_statement(frame: FrameType) -> str:
+    """Returns the source line of a frame. If that has several statements, and Python knows their
+    columns, it returns only the one that is running."""
+    line = linecache.getline(frame.f_code.co_filename, frame.f_lineno or 0)
+    text = line.strip()
+    if ";" not in text or sys.version_info < (3, 11):
+        return text
+    column = list(frame.f_code.co_positions())[frame.f_lasti // 2][2] or 0
+    indent = len(line) - len(line.lstrip())
+    with contextlib.suppress(SyntaxError):  # the line is part of a longer statement
+        for each in ast.parse(text).body:
+            if each.col_offset <= column - indent < (each.end_col_offset or 0):
+                return ast.get_source_segment(text, each) or text
+    return text
 
 
 def line_of(stack: traceback.StackSummary, home: str) -> str:

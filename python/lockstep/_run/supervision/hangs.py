@@ -24,7 +24,7 @@ from types import FrameType
 from ..._base import torch_private
 from ..._base.library import COMMUNICATION, LockstepError
 from ..._base.lines import other_frames
-from ..._base.messages import OWN_FILES, line_of
+from ..._base.messages import OWN_FILES, line_of, running_statement
 from ..._base.run_files import FLIGHT_RECORDS_DIRECTORY
 from ..distributed.groups import Groups
 from ..distributed.rendezvous import Rendezvous, Store
@@ -178,11 +178,17 @@ class Hangs(Observer):
             stack = [awaited] if awaited else [*stack, (id(frame), frame.f_lasti)]
         return stack
 
+    def _stack(self) -> traceback.StackSummary:
+        return traceback.StackSummary.from_list(
+            [
+                (frame.f_code.co_filename, line, frame.f_code.co_name, running_statement(frame))
+                for frame, line in reversed(self._frames())
+            ]
+        )
+
     def _locate(self) -> Position:
         """Returns this rank's answer to an inquiry, and stores its stack in the run directory."""
-        stack = self.failed_at or traceback.StackSummary.from_list(
-            traceback.StackSummary.extract(self._frames())[::-1]
-        )
+        stack = self.failed_at or self._stack()
         counts = {name: count.collectives for name, count in self.groups.counts().items()}
         gpu = self.gpu.read()
         counts.update(
