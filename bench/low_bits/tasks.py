@@ -230,5 +230,39 @@ def units(inputs: Inputs) -> Task:
     return Task(Regression(), draw, 64, 3e-4, optimizer="adam", clip=math.inf)
 
 
+class Lstm(nn.Module):
+    def __init__(self, width: int) -> None:
+        super().__init__()
+        self.characters, self.head = nn.Embedding(128, 32), nn.Linear(width, 128)
+        self.cells = nn.LSTM(32, width, batch_first=True)
+
+    def forward(self, windows: Tensor) -> Tensor:
+        states, _ = self.cells(self.characters(windows[:, :-1]))
+        return _cross_entropy(self.head(states), windows[:, 1:])
+
+
+def lstm(inputs: Inputs) -> Task:
+    return Task(Lstm(192), _windows(_tensor(inputs.text.read_bytes()), 33), 16, 5e-3, validation=64)
+
+
+class Autoencoder(nn.Module):
+    def __init__(self, width: int, code: int) -> None:
+        super().__init__()
+        self.encoder = nn.Sequential(nn.Linear(784, width), nn.SiLU(), nn.Linear(width, code))
+        self.decoder = nn.Sequential(nn.Linear(code, width), nn.SiLU(), nn.Linear(width, 784))
+
+    def forward(self, rows: Tensor) -> Tensor:
+        """Returns the squared error of an image."""
+        pixels: Tensor = self.decoder(self.encoder(rows[:, 1:])).sigmoid()
+        return (pixels - rows[:, 1:]).square().sum(1).mean()
+
+
+def autoencoder(inputs: Inputs) -> Task:
+    draw = _rows(_images(inputs))
+    return Task(Autoencoder(128, 16), draw, 64, 3e-3, clip=math.inf, validation=64)
+
+
+# No constant of a format or of the audit was chosen on these.
+HELD_OUT = lstm, autoencoder
 ORDINARY = gpt, accumulation, mlp, cnn, factors, finetuning
-TASKS = {each.__name__: each for each in (*ORDINARY, characters, muon, units)}
+TASKS = {each.__name__: each for each in (*ORDINARY, *HELD_OUT, characters, muon, units)}

@@ -2,7 +2,7 @@
 """Prints the table of docs/benchmarks/low-bits.md: for each training of tasks.py, the share of all
 bytes over a whole run on a slow link, and its loss compared with that under torchrun.
 
-script.py trains on two emulated hosts, whose kernel counts the bytes. It needs what
+script.py trains on two emulated hosts, whose kernel counts the bytes. It needs SciPy, and what
 tests/cluster/slow_link.sh needs. The same command continues an interrupted measurement.
 """
 
@@ -17,6 +17,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from scipy import stats
+
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "traffic"))
 from launchers import SLOW_LINK, launch_command  # noqa: E402
@@ -24,7 +26,7 @@ from launchers import SLOW_LINK, launch_command  # noqa: E402
 # An exact all-reduce then takes at least ten times as long as a pass on a recent core.
 MBIT = {"gpt": 100, "accumulation": 400, "finetuning": 200, "factors": 50}
 USUAL_MBIT = 100
-ORDINARY = "gpt,accumulation,mlp,cnn,factors,finetuning"
+ORDINARY = "gpt,accumulation,mlp,cnn,factors,finetuning,lstm,autoencoder"
 ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 PASSES = 8  # of the accumulation, whose exact gradients are those of gpt
 
@@ -53,12 +55,21 @@ def measure(args: argparse.Namespace, task: str, setting: str, seed: str) -> dic
     return dict(json.loads(found[0])) if found else sys.exit(f"a launch has failed; see {stored}")
 
 
+def interval(gaps: list[float]) -> str:
+    """Returns the mean, with the half-width of its 95 % interval if there are several."""
+    mean = f"{statistics.mean(gaps):+.3f}"
+    if len(gaps) == 1:
+        return mean
+    half_width = stats.t.ppf(0.975, len(gaps) - 1) * stats.sem(gaps)
+    return f"{mean} ± {half_width:.3f}"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path, help="the lockstep executable")
     parser.add_argument("inputs", type=Path, nargs=4, help="the files of Inputs in tasks.py")
     parser.add_argument("--tasks", default=ORDINARY)
-    parser.add_argument("--seeds", default="1,2,3")
+    parser.add_argument("--seeds", default="1,2,3,4,5")
     parser.add_argument("--set", default="compress.name=auto", help="a setting of `lockstep run`")
     parser.add_argument("--steps", type=int, default=1000)
     parser.add_argument("--ranks-per-host", type=int, default=1)
@@ -77,7 +88,7 @@ def main() -> None:
         print(
             f"| {task} | {pairs[0][0]['parameters']:,} | {statistics.mean(losses):.3f} | "
             f"{max(losses) - min(losses):.3f} | {', '.join(f'{each:+.3f}' for each in gaps)} | "
-            f"{statistics.mean(gaps):+.3f} | {', '.join(f'{each:.1f}' for each in shares)} |",
+            f"{interval(gaps)} | {', '.join(f'{each:.1f}' for each in shares)} |",
             flush=True,
         )
 
