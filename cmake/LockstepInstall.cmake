@@ -123,9 +123,9 @@ install(FILES "${package}.cmake" "${package}Version.cmake" DESTINATION lib/cmake
 install(DIRECTORY "${PROJECT_SOURCE_DIR}/python" "${PROJECT_SOURCE_DIR}/examples" DESTINATION share/lockstep
         FILES_MATCHING REGEX "[.](cpp|jsonl|md|py|txt|typed|yaml)$" REGEX "/(__pycache__|build|runs|[.][^/]*)$" EXCLUDE)
 
-# The sources that python/lockstep/_run/compression/kernels.py compiles with NVRTC, also in a build without CUDA.
+# The sources that python/lockstep/_run/compression/gpu_kernels.py compiles with NVRTC, also in a build without CUDA.
 foreach(source core/inline.h comm/compress/codes.h comm/compress/cuda/nvrtc_prelude.h comm/compress/cuda/rotation.cuh
-               comm/compress/cuda/normalised.cuh comm/compress/cuda/script_kernels.cuh)
+               comm/compress/cuda/normalised.cuh comm/compress/cuda/script_kernels.cuh comm/compress/script_job.h)
   cmake_path(GET source PARENT_PATH directory)
   install(FILES "${PROJECT_SOURCE_DIR}/${source}" DESTINATION share/lockstep/kernels/${directory})
 endforeach()

@@ -26,6 +26,7 @@ lockstep_library(
           compress/audit/limits.cpp
           compress/audit/share.cpp
           compress/auto/auto_choice.cpp compress/auto/level_comparison.cpp
+          compress/auto/group_choice.cpp
           compress/auto/job_choice.cpp
           lanes/rounds.cpp
           lanes/site_order.cpp
@@ -124,6 +125,7 @@ lockstep_library(
       compress/cpu/low_rank.cpp
       compress/cpu/differences.cpp
       compress/cpu/normalised_blocks.cpp
+      compress/cpu/script_kernels.cpp
       compress/cpu/select.cpp
       compress/cpu/sign_blocks.cpp
       compress/cpu/tiled_two_shot.cpp

@@ -9,6 +9,7 @@
 #include <utility>
 
 #include "analysis/forecast/step_model.h"
+#include "comm/compress/auto/auto_choice.h"
 #include "comm/named.h"
 #include "job/settings/network.h"
 #include "trainer/setup/placement.h"
@@ -60,18 +61,20 @@ std::vector<Candidate> in_order_of_bounds(StepModel& model,
               "choose ring or halving_doubling, or let the forecast select the algorithm");
 }
 
-/// Replaces uncompressed `rows` with those of each further level that shortens the step by 5 %.
+/// Replaces uncompressed `rows` with those of the level that `auto` selects if it measures these times.
 void select_level(const StepLoad& load, const Machine& machine, const ScheduleChoice& choice,
                   std::vector<ForecastRow>& rows) {
-  constexpr double kWorthwhile = 1.05;
-  for (ForecastRow& row : rows) row.level = "none";
+  const ForecastRow exact = rows.front();
+  std::vector<std::vector<ForecastRow>> by_level{rows};
+  std::vector<double> waits{exact.step_s - exact.compute_s};
   for (StepLoad level : load.levels) {
     level.batch = load.batch;
-    const std::vector<ForecastRow> own = forecast(level, machine, rows.front().ranks, choice);
-    if (kWorthwhile * own.front().step_s > rows.front().step_s) continue;
-    rows = own;
-    for (ForecastRow& row : rows) row.level = level.compressor;
+    by_level.push_back(forecast(level, machine, exact.ranks, choice));
+    waits.push_back(by_level.back().front().step_s - exact.compute_s);  // with the encoding
   }
+  const std::size_t best = comm::best_level(0, waits, exact.compute_s, exact.step_s);
+  rows = std::move(by_level[best]);
+  for (ForecastRow& row : rows) row.level = best == 0 ? "none" : load.levels[best - 1].compressor;
 }
 
 }  // namespace

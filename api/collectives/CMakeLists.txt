@@ -6,6 +6,7 @@ lockstep_sources(
           gradient_exchange.cpp
           launch_order.cpp
           script_audit.cpp
+          script_choice.cpp
           script_codecs.cpp
           script_lanes.cpp
           script_ledger.cpp

@@ -1,25 +1,13 @@
-// The host's codecs for the Python package, on the memory of its tensors. See normalised_blocks.h and
+// The host's codecs for the Python package, on the memory of its tensors. See script_kernels.h and
 // differences.h in comm/compress/cpu.
 #include "comm/compress/cpu/differences.h"
-#include "comm/compress/cpu/normalised_blocks.h"
+#include "comm/compress/cpu/script_kernels.h"
 
 using namespace lockstep;
 
-extern "C" void lockstep_private_encode_normalised(const float* values, std::int64_t count,
-                                                   const comm::NormalisedBlocks* blocks) {
-  comm::encode_normalised(values, count, *blocks);
-}
+extern "C" void lockstep_private_encode(const comm::script::Job* job) { comm::script::encode_on_host(*job); }
 
-/// Adds the decoded blocks to `sums`.
-extern "C" void lockstep_private_decode_normalised(float* sums, std::int64_t count,
-                                                   const comm::NormalisedBlocks* blocks) {
-  comm::decode_normalised(*blocks, sums, count, comm::Codec::Into::add);
-}
-
-extern "C" void lockstep_private_update_squares(const float* sums, std::int64_t count, std::uint16_t* squares,
-                                                std::uint16_t* before, int age) {
-  comm::update_squares(sums, count, squares, before, age);
-}
+extern "C" void lockstep_private_decode(const comm::script::Job* job) { comm::script::decode_on_host(*job); }
 
 extern "C" std::size_t lockstep_private_encode_difference(const std::byte* now, std::size_t size,
                                                           const std::byte* old, int width, std::byte* code) {

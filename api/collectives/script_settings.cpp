@@ -1,15 +1,11 @@
 // What the Python package asks about the settings of its communication. Each reply is JSON, and is valid
 // until this thread's next call.
-#include <memory>
 #include <nlohmann/json.hpp>
-#include <utility>
 
 #include "api/call.h"
 #include "api/collectives/communicator.h"
 #include "cli/loop_rule.h"
-#include "comm/compress/auto/auto_choice.h"
 #include "comm/compress/own.h"
-#include "comm/compress/trial.h"
 #include "comm/traffic_log.h"
 #include "launch/script/loop_settings.h"
 
@@ -21,16 +17,6 @@ void reply_with(const nlohmann::json& answer, const char** json) {
   thread_local std::string text;
   text = answer.dump();
   *json = text.c_str();
-}
-
-/// "cpu_values" counts the values that the CPU encodes. The time of int4, measured once, serves for all
-/// levels, because that of the normalised format hardly depends on its bits.
-comm::LevelCost level_in(const nlohmann::json& given) {
-  static double seconds_per_value = 0;
-  const double values = given["cpu_values"];
-  if (values > 0 && seconds_per_value == 0)
-    seconds_per_value = comm::compressor_cost("int4", 2).seconds_per_value;
-  return {given["share"], values * seconds_per_value, given["overlaps"]};
 }
 
 }  // namespace
@@ -75,38 +61,6 @@ extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks
     for (const UnusedSetting& each : config.unused())
       if (each.key.starts_with("sync.") && !each.is_default) answer["unused"][each.key] = each.note();
     reply_with(answer, json);
-  });
-}
-
-/// For python/lockstep/_base/auto_compression.py. Passes the "steps", "probes" and "levels" of a JSON request
-/// to `*choice`, which it creates if that is not at the request's "level", an index into those levels.
-/// Without a request, it frees it.
-extern "C" int lockstep_private_choose_compressor(comm::AutoChoice** choice, const char* request,
-                                                  const char** json) {
-  return guarded([&] {
-    std::unique_ptr<comm::AutoChoice> own(std::exchange(*choice, nullptr));
-    if (request == nullptr) return;
-    const auto asked = nlohmann::json::parse(request);
-    const auto level = asked["level"].get<std::size_t>();
-    if (own == nullptr || own->level() != level) own = std::make_unique<comm::AutoChoice>(level);
-    for (const auto& each : asked["steps"])
-      own->add(comm::StepTime{each["step_s"], each["wait_s"], each["hidden_s"], each["last_share"],
-                              each["is_whole"]});
-    for (const auto& each : asked["probes"])
-      own->add(comm::LinkProbe{each["latency_s"], each["bulk_s"], each["half_s"], each["share"],
-                               each["is_largest"], each["ranks"]});
-    std::vector<comm::LevelCost> levels;
-    for (const auto& each : asked["levels"]) levels.push_back(level_in(each));
-    const comm::AutoDecision decision = own->decide(levels);
-    *choice = own.release();
-    reply_with({{"level", decision.level},
-                {"probe_share", decision.probe_share},
-                {"steps", decision.steps},
-                {"parts", decision.parts},
-                {"note", decision.note},
-                {"is_trying", decision.is_trying},
-                {"is_steady", decision.is_steady}},
-               json);
   });
 }
 

@@ -118,7 +118,7 @@ LOCKSTEP_INLINE constexpr float ternary_value(std::uint32_t code) {
 
 // ---- the normalised format (normalised.h)
 
-inline constexpr std::int32_t kFillSteps = 8;          // the first exchanges fill the mean squares
+inline constexpr std::int32_t kFillSteps = 4;          // the first exchanges fill the mean squares
 inline constexpr int kFillBits = 16;                   // they send bfloat16, which keeps small values
 inline constexpr std::int32_t kMemorySteps = 50;       // a decay of 0.98
 inline constexpr std::uint16_t kLeastSquare = 0x2180;  // 2^-60, as the upper half of a float

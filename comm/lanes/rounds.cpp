@@ -1,6 +1,7 @@
 #include "comm/lanes/rounds.h"
 
 #include <algorithm>
+#include <utility>
 
 namespace lockstep::comm {
 namespace {
@@ -28,15 +29,20 @@ RoundDuty Rounds::duty(std::int64_t call) {
 }
 
 Recurrence Rounds::own() const {
-  if (std::ssize(latest_) < kRecurringSteps) return {};
-  return {
-      .recurs = 1, .last_calls = latest_[latest_.size() - 2].calls, .current_calls = latest_.back().calls};
+  if (latest_.size() < 2) return {};
+  return {.recurs = std::ssize(latest_) < kRecurringSteps ? 0 : 1,
+          .last_calls = latest_[latest_.size() - 2].calls,
+          .current_calls = latest_.back().calls};
 }
 
-/// The rounds begin with the first call of a step. No call is then in flight at their ends.
+/// The rounds begin with the first call of a step. No call is then in flight at their ends. The first attempt
+/// in the second step aims the next one at the beginning of the third.
 void Rounds::attempt(std::int64_t call, const Recurrence& total, int members) {
   if (total.recurs < members) {
-    due_ += std::max(std::min(call, kMostAttemptGap), call / kAttemptGapDivisor);
+    if (total.last_calls > 0 && !std::exchange(has_aimed_, true))
+      due_ += std::max<std::int64_t>((total.last_calls - total.current_calls) / members, 0) + 1;
+    else
+      due_ += std::max(std::min(call, kMostAttemptGap), call / kAttemptGapDivisor);
     return;
   }
   period_ = total.last_calls / members;

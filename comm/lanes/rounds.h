@@ -12,7 +12,7 @@ namespace lockstep::comm {
 /// What a member has seen of the lane. The members add theirs up.
 struct Recurrence {
   std::int64_t recurs = 0;         ///< 1 if the calls have occurred in several steps
-  std::int64_t last_calls = 0;     ///< in the previous step
+  std::int64_t last_calls = 0;     ///< in the previous step, if there was one
   std::int64_t current_calls = 0;  ///< in this step so far
 };
 
@@ -53,7 +53,8 @@ class Rounds {
   };
   std::deque<StepCalls> latest_;  ///< until there are rounds
   std::int64_t period_ = 0;       ///< the calls of a round, or 0
-  std::int64_t due_ = kRecurringSteps + 1, first_awake_ = 0, idle_rounds_ = 0;
+  std::int64_t due_ = kRecurringSteps, first_awake_ = 0, idle_rounds_ = 0;
+  bool has_aimed_ = false;  ///< an attempt has been placed at the expected beginning of a step
 };
 
 }  // namespace lockstep::comm

@@ -23,7 +23,7 @@ VARIANCES = {"none": 0, "int8": 4.4e-5, "int4": 0.0058, "int2": 0.068, "topk": 2
 SETTINGS = {"none": {}, "own": {"class": "Mine", "feedback": False}}
 SETTINGS |= {name: {"normalise": True, "rotate": True, "feedback": False} for name in LEVELS[1:]}
 AUTO = CompressionPlan("auto", SETTINGS, levels=LEVELS)
-FILLED, PROVEN = 1 + 8, 1 + 8 + 18 + 2  # steps: one exact, the filling, three windows, their delay
+FILLED, PROVEN = 1 + 4, 1 + 4 + 18 + 2  # steps: one exact, the filling, three windows, their delay
 
 
 class Controller:
@@ -43,6 +43,9 @@ class Controller:
             shares = [each["share"] for each in self.costs[: self.coarsest + 1]]
             self.name = LEVELS[shares.index(min(shares))]
         return self.name != before
+
+    def follow(self, name):
+        self.name = name
 
     def stop(self):
         self.is_on = False
@@ -166,7 +169,7 @@ def test_a_resumed_exact_tensor_is_explained_and_tries_again():
     training.audit.restart(training.levels.plan, training.tensors)
     assert training.run(190).changes() == [] and training.said("before the stop") == 1
     assert training.run(20).history[-1] == "int8"
-    assert not any(training.choice.typical[200:208]), "its running RMS is filled first"
+    assert not any(training.choice.typical[200:204]), "its running RMS is filled first"
 
 
 def test_a_rule_overrides_the_limit_of_an_earlier_launch():

@@ -43,7 +43,7 @@ def train(scripts, route, *settings, ranks=2):
     scripts.run(*overrides(settings), "train.py", route, ranks=ranks)
     (weights, loss), *others = scripts.saved("result", ranks)
     assert all(torch.equal(each, weights) for each, _ in others)
-    assert "runs as PyTorch operations" not in scripts.log and "is turned off" not in scripts.log
+    assert "is encoded on the CPU" not in scripts.log and "is turned off" not in scripts.log
     return loss
 
 

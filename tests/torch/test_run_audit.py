@@ -47,7 +47,7 @@ sys.exit(int(sys.argv[3]) if sys.argv[3:] else 0)
 # The levels do not depend on the speed of this machine.
 CLIMBS = """
 from lockstep._base.auto_compression import Choice
-def coarsest(self, rows, costs):
+def coarsest(self, costs):
     shares = [each["share"] for each in costs()]
     return ["none", "int8", "int4", "int2"][1 if self.steps < 4 else shares.index(min(shares))], 0, 1, False
 Choice._decide = coarsest

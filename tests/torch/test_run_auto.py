@@ -12,7 +12,7 @@ from test_run_sharding import FSDP, SINGLE_RANK_NODES, distance, train
 
 AUTO = "compress.name=auto"
 SLOW = [AUTO, "debug.link=0.5Mbit,50us"]  # an exact step of DDP_SCRIPT waits for 0.8 s
-DECIDED = 52  # steps: 8 fill the mean squares, and the audit takes 18 to allow int2
+DECIDED = 52  # steps: 4 fill the mean squares, and the audit takes 18 to allow int2
 # The gradients of these small batches are too noisy for two bits.
 ALLOWS_TWO_BITS = (
     "from lockstep._base.audit import limits; limits.TEST_RULES['two_bit_share'] = 0.3"
@@ -286,7 +286,7 @@ def test_one_delayed_all_reduce_does_not_change_a_probe(monkeypatch, delayed):
     clock = step_clock.StepClock(is_on=True)
     clock.bytes = 4 * 800
     clock.probe(1, all_reduce)
-    assert len(seconds) == 9 and clock.step.read()[-3:] == [1, 9, 5]
+    assert len(seconds) == 9 and clock.step.read() == {"latency_s": 1, "bulk_s": 9, "half_s": 5}
 
 
 def test_own_loop_announces_a_change_in_its_last_steps(scripts):

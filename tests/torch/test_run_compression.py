@@ -257,3 +257,8 @@ def test_exchange_on_a_gpu_never_overlaps_other_nccl_calls(scripts, device, call
         """
     )
     assert f"calls: {calls}\n" in scripts.run()
+
+
+def test_the_kernels_of_the_cpu_agree_with_their_reference(scripts):
+    log = scripts.run(SCRIPTS / "fused_kernels.py", env={"CUDA_VISIBLE_DEVICES": "-1"})
+    assert "the kernels agree" in log

@@ -103,6 +103,14 @@ def test_a_profiler_event_has_its_name_and_shapes():
     assert [each.input_shapes for each in profile.events() if each.name == "gloo:test"] == [[[3]]]
 
 
+def test_an_unprofiled_operator_has_no_event():
+    with torch.profiler.profile() as profile:
+        with private_dispatch.unprofiled():
+            torch.ones(1).sin()
+        torch.ones(1).cos()
+    assert {each.name for each in profile.events()} & {"aten::sin", "aten::cos"} == {"aten::cos"}
+
+
 def test_timeout_of_a_group(world):
     timeout, cpu = datetime.timedelta(seconds=123), torch.device("cpu")
     group = dist.new_group(timeout=timeout)

@@ -41,6 +41,20 @@ def test_uncompiled_function_is_not_traced():
     assert not graphs
 
 
+def test_never_compiled_function_and_its_callees_start_no_graph():
+    compiling = []
+
+    def callee(x):
+        compiling.append(private.is_compiling())
+        return x + 1
+
+    function = private.never_compiled(lambda x: callee(x * 2))
+    assert torch.compile(lambda x: function(x + 1) * 3, backend="eager")(torch.ones(1)) == 15
+    assert compiling == [False]
+    torch.compile(lambda x: callee(x), backend="eager")(torch.ones(1))
+    assert compiling == [False, True]
+
+
 def test_override_runs_under_the_name_that_pybind11_looks_for():
     def wrapper():
         return inspect.currentframe().f_code.co_name

@@ -28,7 +28,7 @@ constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.01;
 constexpr double kLatenciesPerPart = 8, kMostParts = 1 << 20;
 /// A probe that transfers for under a quarter of the intended time is repeated with more values. The growth
 /// is limited, because it is extrapolated from that unreliable time.
-constexpr double kShortProbeShare = 0.25, kMostProbeGrowth = 16;
+constexpr double kShortProbeShare = 0.25, kMostProbeGrowth = 4;
 constexpr double kEpsilon = 1e-9;  ///< keeps divisors positive
 
 /// Returns the median of value() over the `last` steps.
@@ -59,6 +59,14 @@ std::size_t finest(const std::vector<double>& waits, double compute_s, double sh
 
 }  // namespace
 
+std::size_t best_level(std::size_t current, const std::vector<double>& waits, double compute_s,
+                       double step_s) {
+  const std::size_t usual = finest(waits, compute_s, kMargin);
+  const bool gains = waits[current] - waits[usual] >= kMargin * step_s;
+  const bool has_finer = finest(waits, compute_s, kMargin / 2) < current;
+  return gains || has_finer ? usual : current;
+}
+
 void AutoChoice::add(const StepTime& step) {
   if (std::ssize(steps_) == kHistory) steps_.pop_front();
   steps_.push_back(step);
@@ -68,7 +76,7 @@ void AutoChoice::add(const StepTime& step) {
                          [](const StepTime& each) { return std::max(each.step_s - each.wait_s, kEpsilon); });
   debt_s_ = std::max(debt_s_ - kProbeShare * step_s(), 0.0);
   // The probes of a slow start are as large as its steps, and short steps would repay them for too long.
-  if (kSlowStartFactor * step_s() < probed_step_s_) debt_s_ = 0;
+  if (kSlowStartFactor * step_s() < probed_work_s_) debt_s_ = 0;
 }
 
 void AutoChoice::add(LinkProbe probe) {
@@ -82,7 +90,7 @@ void AutoChoice::add(LinkProbe probe) {
   probe.bulk_s = std::min(probe.bulk_s, 2 * probe.half_s - probe.latency_s);
   probe.latency_s = 2 * probe.half_s - probe.bulk_s;
   probe_ = probe;
-  probed_step_s_ = step_s();
+  probed_work_s_ = compute_s_;
   probing_until_ = 0;
   is_probe_short_ =
       !probe.is_largest && probe.bulk_s - probe.latency_s < kShortProbeShare * probe_s(probe, step_s());
@@ -121,13 +129,6 @@ std::vector<double> AutoChoice::predicted_waits(const std::vector<LevelCost>& le
     waits.push_back(level.encode_s + wait_s);
   }
   return waits;
-}
-
-/// Leaves the current level only to save kMargin of a step, or if a finer one suffices at half that margin.
-std::size_t AutoChoice::best_level(const std::vector<double>& waits) const {
-  const std::size_t usual = finest(waits, compute_s_, kMargin);
-  const bool gains = waits[level_] - waits[usual] >= kMargin * step_s();
-  return gains || finest(waits, compute_s_, kMargin / 2) < level_ ? usual : level_;
 }
 
 /// Returns whether to move to `best`, the best level according to a new probe. Noise can spoil one probe, so
@@ -275,7 +276,7 @@ AutoDecision AutoChoice::decide(const std::vector<LevelCost>& levels) {
   }
   const std::vector<double> waits = predicted_waits(levels);
   const bool rests = count_ < rest_until_ && step_s() < 2 * rest_step_s_;
-  const std::size_t best = trial_ || rests ? level_ : best_level(waits);
+  const std::size_t best = trial_ || rests ? level_ : best_level(level_, waits, compute_s_, step_s());
   if (std::exchange(has_new_probe_, false) && confirms(best, waits[level_] - waits[best]))
     return begin_trial(best, levels, false);
   if (review_ && count_ >= review_->step) return begin_trial(review_->level, levels, true);

@@ -59,6 +59,11 @@ struct CompressorChoice {
   std::string why;
 };
 
+/// Returns the level to use after `current`, given the wait at each level and the rest of a step. It leaves
+/// the current level only to save 5 % of a step of `step_s`, or if a finer one suffices at half that margin.
+[[nodiscard]] std::size_t best_level(std::size_t current, const std::vector<double>& waits, double compute_s,
+                                     double step_s);
+
 /// Follows one exchange. Equal calls give equal decisions.
 class AutoChoice {
  public:
@@ -90,7 +95,6 @@ class AutoChoice {
   [[nodiscard]] double most_transfer_s(const LevelCost& own) const;
   [[nodiscard]] double link_wait_s(const LevelCost& level, double transfer_s) const;
   [[nodiscard]] std::vector<double> predicted_waits(const std::vector<LevelCost>& levels) const;
-  [[nodiscard]] std::size_t best_level(const std::vector<double>& waits) const;
   [[nodiscard]] bool confirms(std::size_t best, double gain_s);
   [[nodiscard]] std::int64_t whole_steps(std::int64_t most) const;
   [[nodiscard]] std::vector<double> latest_block() const;
@@ -120,7 +124,7 @@ class AutoChoice {
   bool is_probe_short_ = false;     ///< it has to be repeated with more bytes
   double transfer_s_ = 0;           ///< of all uncompressed gradients; 0 before a probe
   double debt_s_ = 0;               ///< the time of the probes beyond their allowance
-  double probed_step_s_ = 0;        ///< the time of a step at the latest probe
+  double probed_work_s_ = 0;        ///< a step without its wait, at the latest probe
   std::int64_t probing_until_ = 0;  ///< a probe that has not arrived by then is lost
   std::optional<Trial> trial_;
   std::optional<Review> review_;

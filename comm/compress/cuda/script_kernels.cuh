@@ -1,52 +1,23 @@
-// The fused kernels of a script's int8 and int4. python/lockstep/_run/compression/kernels.py compiles
-// them with NVRTC, and encoding.py there defines their formats and computes the same bits.
-// Sixteen threads take a block of 256 values, as in rotation.cuh. A row of a payload is the codes of a block
-// and its scale. A block's residual is two rows of int8: that of the last finite step, and the next one.
+// The fused kernels of a script's integer formats, for GPUs. script_job.h defines their argument, and
+// python/lockstep/_run/compression/gpu_kernels.py compiles them with NVRTC. Sixteen threads take a block of
+// 256 values, as in rotation.cuh.
 #pragma once
 
 #include <cuda_fp16.h>
 
 #include "comm/compress/cuda/normalised.cuh"
+#include "comm/compress/script_job.h"
 
 namespace lockstep::comm::gpu::script {
 
-inline constexpr int kBlock = kRows * kColumns;
-inline constexpr int kAlignment = 64;    // pieces start at multiples of this
-inline constexpr int kMostPieces = 128;  // the arguments of a kernel have at most 4 KB
-inline constexpr int kInt8Levels = 127;
-
-enum class Element : std::int64_t { f32, f16, bf16 };
-
-/// A tensor within the flat values. Zeros follow it up to the next piece.
-struct Piece {
-  void* data;
-  std::int64_t first, count;
-};
-
-/// The argument of all kernels. Each field has 8 bytes, so that Python packs it without padding.
-struct Job {
-  std::int64_t blocks, levels, rotates;
-  std::uint16_t*
-      squares;  ///< null without a running RMS; it and the next three are for the normalised format
-  std::int64_t bits, received_bits, age;
-  std::int8_t* payload;  ///< the result of encode, which is that of the values / `divisor`
-  std::int64_t divisor;
-  std::int8_t* residual;                ///< null without error feedback
-  const std::int64_t *source, *target;  ///< the rows of a block's residual to read and to write: 0 or 1
-  const std::int8_t* received;  ///< `copies` payloads to add up; without them, encode reads the pieces
-  std::int64_t copies;
-  Element element;
-  std::int64_t piece_count;
-  Piece pieces[kMostPieces];
-};
+using comm::script::code_bytes, comm::script::residual_row, comm::script::row_bytes;
+using comm::script::Element, comm::script::Job, comm::script::Piece;
+using comm::script::kAlignment, comm::script::kBlock, comm::script::kInt8Levels, comm::script::kMostPieces;
+static_assert(kBlock == kRows * kColumns);
 
 __device__ __forceinline__ std::int64_t own_block() {
   return (static_cast<std::int64_t>(blockIdx.x) * blockDim.x + threadIdx.x) / kColumns;
 }
-__host__ __device__ constexpr std::int64_t code_bytes(std::int64_t levels) {
-  return levels == kInt8Levels ? kBlock : kBlock / 2;
-}
-__host__ __device__ constexpr std::int64_t row_bytes(std::int64_t levels) { return code_bytes(levels) + 2; }
 
 /// Calls visit(x[row], element) for this thread's values that are not padding.
 template <class T, class Visit>
@@ -88,7 +59,7 @@ __device__ __forceinline__ void store_values(const Job& job, Column& x) {
   each_element<std::uint16_t>(job, x, [](float v, std::uint16_t& to) { to = bf16_bits(v); });
 }
 
-/// x += the decoded row. A byte of int4 is one code plus 16 times another.
+/// x += the decoded row.
 __device__ __forceinline__ void add_row(const std::int8_t* bytes, std::int64_t levels, Column& x) {
   const float step = scale_value(*reinterpret_cast<const std::uint16_t*>(bytes + code_bytes(levels)));
   const std::int8_t* const codes = bytes + own_column();
@@ -132,10 +103,6 @@ __device__ __forceinline__ void take_row(Column& x, float divisor, std::int64_t 
   }
 }
 
-__device__ __forceinline__ std::int8_t* residual_row(const Job& job, std::int64_t which) {
-  return job.residual + (2 * own_block() + which) * row_bytes(kInt8Levels);
-}
-
 /// Encodes the rotated pieces or the sum of the received payloads, with error feedback.
 extern "C" __global__ void lockstep_encode(const __grid_constant__ Job job) {
   if (own_block() >= job.blocks) return;  // the other half of the warp does not wait for finished threads
@@ -143,9 +110,9 @@ extern "C" __global__ void lockstep_encode(const __grid_constant__ Job job) {
   if (job.copies == 0) load_values(job, x);
   if (job.copies == 0 && job.rotates != 0) rotate(x, own_column());
   add_received(job, x);
-  if (job.residual != nullptr) add_row(residual_row(job, *job.source), kInt8Levels, x);
+  if (job.residual != nullptr) add_row(residual_row(job, own_block(), *job.source), kInt8Levels, x);
   take_row(x, static_cast<float>(job.divisor), job.levels, job.payload + own_block() * row_bytes(job.levels));
-  if (job.residual != nullptr) take_row(x, 1, kInt8Levels, residual_row(job, *job.target));
+  if (job.residual != nullptr) take_row(x, 1, kInt8Levels, residual_row(job, own_block(), *job.target));
 }
 
 /// Writes the sum of the received payloads, rotated back, into the pieces.
@@ -155,7 +122,7 @@ extern "C" __global__ void lockstep_decode(const __grid_constant__ Job job) {
   add_received(job, x);
   if (job.rotates != 0) rotate_back(x, own_column());
 #pragma unroll
-  for (float& each : x) each += 0.0f;  // turns -0 into the +0 of the PyTorch operations
+  for (float& each : x) each += 0.0f;  // turns -0 into +0
   store_values(job, x);
 }
 

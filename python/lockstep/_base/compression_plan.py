@@ -23,7 +23,7 @@ FEEDBACK_GROWTH = 3
 ANY_DIRECTION, NOT_OPPOSITE, RELATED = -1, -0.9, 0.2
 LEVEL_BYTES = {"int8": 258 / 256, "int4": 130 / 256, "int2": 66 / 256}  # per value, with the scale
 FIRST_BUCKET_MIB, BUCKET_MIB = 1, 25  # the defaults of exchange.*
-FILL_STEPS = 8  # in which the normalised format sends bfloat16, as in comm/compress/codes.h
+FILL_STEPS = 4  # in which the normalised format sends bfloat16, as in comm/compress/codes.h
 
 
 class Tolerance(NamedTuple):

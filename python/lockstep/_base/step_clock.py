@@ -6,7 +6,6 @@ A *mark* is the host's time, or on a GPU an event of the compute stream, which i
 from __future__ import annotations
 
 import contextlib
-import math
 import statistics
 import time
 from collections.abc import Iterator
@@ -19,8 +18,6 @@ from .audit.sampling import AllReduce
 from .stepping import is_capturing
 
 LARGEST_PROBE_BYTES = 32 << 20
-STEP_TIMES = "wait_s", "step_s", "hidden_s", "last_share"  # the fields of a StepTime
-PROBE_TIMES = "latency_s", "bulk_s", "half_s"  # those of a LinkProbe
 
 
 def _seconds(began: Any, ended: Any) -> float:
@@ -37,26 +34,25 @@ class Step:
     waits: list[tuple[Any, Any]] = field(default_factory=list)
     sizes: list[int] = field(default_factory=list)  # the bytes of the buckets, as all-reduces
     is_whole: bool = True  # a first step lacks the computation before its exchange
-    level: str = ""  # empty if the step is not typical of any
     probe: dict[str, Any] = field(default_factory=dict)  # the size of that which precedes it
     probe_marks: list[Any] = field(default_factory=list)
 
-    def read(self) -> list[float]:
-        """Returns STEP_TIMES and then PROBE_TIMES. Those that the step lacks are infinite."""
-        step, probe = [math.inf] * len(STEP_TIMES), [math.inf] * len(PROBE_TIMES)
+    def read(self) -> dict[str, float]:
+        """Returns the times of a StepTime and of a LinkProbe, as far as the step has them."""
+        times = {}
         if self.probe:
             seconds = list(map(_seconds, self.probe_marks, self.probe_marks[1:]))
             # In the order of StepClock.probe(), a single value follows each larger all-reduce.
-            bulks_s, halves_s, latencies_s = seconds[::4], seconds[2::4], seconds[1::2]
-            probe = [statistics.median(latencies_s), min(bulks_s), min(halves_s)]
+            times["latency_s"] = statistics.median(seconds[1::2])
+            times["bulk_s"], times["half_s"] = min(seconds[::4]), min(seconds[2::4])
         if self.sizes:
             wait_s = sum(_seconds(*each) for each in self.waits)
             arrived = self.waits[-1][1] if self.waits else self.ended
             overlap_s = max(_seconds(self.first_bucket, arrived), 0) if self.first_bucket else 0
-            last_share = self.sizes[-1] / max(sum(self.sizes), 1) if overlap_s else 1
-            hidden_s = max(overlap_s - wait_s, 0)  # the computation that overlaps the transfers
-            step = [wait_s, _seconds(self.began, self.ended), hidden_s, last_share]
-        return step + probe
+            times["wait_s"], times["step_s"] = wait_s, _seconds(self.began, self.ended)
+            times["hidden_s"] = max(overlap_s - wait_s, 0)  # computed during the transfers
+            times["last_share"] = self.sizes[-1] / max(sum(self.sizes), 1) if overlap_s else 1
+        return times
 
 
 class StepClock:
@@ -120,13 +116,14 @@ class StepClock:
         """Begins the current step anew, after steps that were not timed."""
         self.step.began, self.step.waits = self._mark(), []
 
-    def end_step(self, level: str) -> None:
-        """Stores the step as typical of `level`, or of none if that is "", and begins the next."""
+    def end_step(self) -> Step:
+        """Stores and returns the step, and begins the next."""
         self._start(self.device)
-        self.step.level, self.step.ended = level, self._mark()
-        self.bytes = sum(self.step.sizes)
-        self.ended.append(self.step)
-        self.step = Step(began=self.step.ended)
+        step = self.step
+        step.ended, self.bytes = self._mark(), sum(step.sizes)
+        self.ended.append(step)
+        self.step = Step(began=step.ended)
+        return step
 
     def probe(self, share: float, all_reduce: AllReduce) -> None:
         """Collective. Times an exact all-reduce of about this share of a step's bytes."""
@@ -150,9 +147,9 @@ class StepClock:
         step.probe = {"share": values.nbytes / self.bytes, "is_largest": is_largest}
         step.began = step.probe_marks[-1]
 
-    def read(self, waits: bool) -> list[list[float]]:
+    def read(self, waits: bool) -> list[dict[str, float]]:
         """Returns the times of the ended steps that the GPU has completed, or all if it `waits`."""
-        times: list[list[float]] = []
+        times: list[dict[str, float]] = []
         for step in self.ended:
             marks = step.began, *(each for pair in step.waits for each in pair), step.ended
             for mark in marks:

@@ -239,11 +239,24 @@ def uncompiled(function: F) -> F:
     return disable(function)
 
 
+def never_compiled(function: F) -> F:
+    """Like uncompiled(), for a function that is called very often. From PyTorch 2.7 on, it marks
+    the function's own copy of its code, instead of adding wrappers that take microseconds."""
+    frames = vars(torch._C)["_dynamo"].eval_frame
+    if not hasattr(frames, "set_code_exec_strategy"):
+        return uncompiled(function)
+    skip = frames._FrameAction.SKIP
+    function.__code__ = function.__code__.replace()
+    frames.set_code_exec_strategy(function.__code__, frames._FrameExecStrategy(skip, skip))
+    vars(function)["_torchdynamo_disable"] = True  # Dynamo does not inline it either
+    return function
+
+
 def as_override(wrapper: Any) -> Any:
     """Returns the wrapper of a method of pybind11, uncompiled, and with its code object renamed to
     that method. For a subclass in Python, pybind11 would otherwise call the wrapper again."""
     wrapper.__code__ = wrapper.__code__.replace(co_name=wrapper.__name__)
-    return uncompiled(wrapper)
+    return never_compiled(wrapper)
 
 
 def break_graph_if_fake(tensor: torch.Tensor) -> None:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
 
-from .torch_private import TorchDispatchMode, compiled_wrapper_class, uncompiled
+from .torch_private import TorchDispatchMode, compiled_wrapper_class, never_compiled
 
 FUNCTIONAL = "_c10d_functional"
 CAST = "_to_copy"
@@ -107,7 +108,8 @@ def precede_operator(operator: Operator, kernel: Kernel) -> None:
         own = functools.partial(redispatch, keys.remove(key), *arguments, **keywords)
         return kernel(own, arguments)
 
-    _library(operator.namespace).impl(operator.name, uncompiled(call), key.name, with_keyset=True)
+    library = _library(operator.namespace)
+    library.impl(operator.name, never_compiled(call), key.name, with_keyset=True)
 
 
 def is_subgroup_of_world(group: Any) -> bool:
@@ -139,6 +141,17 @@ def begin_profiler_event(name: str, tensors: Sequence[torch.Tensor]) -> Callable
 
 def is_profiling() -> bool:
     return bool(vars(torch.autograd)["_profiler_enabled"]())
+
+
+@contextlib.contextmanager
+def unprofiled() -> Iterator[None]:
+    """Keeps this thread's operators within the block out of a running profile."""
+    enable = vars(torch.autograd)["_enable_record_function"] if is_profiling() else lambda _: None
+    enable(False)
+    try:
+        yield
+    finally:
+        enable(True)
 
 
 def is_computed(tensor: torch.Tensor) -> bool:

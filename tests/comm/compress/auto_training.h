@@ -15,7 +15,7 @@ namespace lockstep::comm::auto_choice_test {
 inline constexpr std::array kShares{1.0, 0.252, 0.127, 0.065};
 inline constexpr int kSteps = 1000, kRanks = 4;
 /// After leaving `none`, the first steps send 16 bits, and the audit needs further ones to allow two bits.
-inline constexpr int kFillSteps = 8, kProbation = kFillSteps + 18;
+inline constexpr int kFillSteps = 4, kProbation = kFillSteps + 18;
 inline constexpr std::size_t kFilling = kShares.size();
 
 struct Job {

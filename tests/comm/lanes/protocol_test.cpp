@@ -70,11 +70,11 @@ auto round_starts(int members, std::int64_t calls, bool is_idle, StepOf step_of)
   });
 }
 
-TEST(Rounds, RegularStepsBeginEachRoundWithTheFirstCallOfAStep) {
-  for (const std::int64_t per_step : {1, 2, 7, 101}) {
+TEST(Rounds, RegularStepsBeginARoundWithEachStepFromTheThirdOn) {
+  for (const std::int64_t per_step : {1, 2, 3, 7, 9, 101, 1000}) {
     const auto starts =
         round_starts(3, 12 * per_step, false, [&](int, std::int64_t call) { return (call - 1) / per_step; });
-    ASSERT_GE(starts[0].size(), 6U) << per_step;
+    ASSERT_EQ(starts[0].size(), 10U) << per_step;
     for (std::size_t i = 0; i < starts[0].size(); ++i)
       EXPECT_EQ(starts[0][i],
                 12 * per_step + 1 - per_step * std::ssize(starts[0]) + per_step * std::int64_t(i));

@@ -92,7 +92,7 @@ def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
     assert (
         len(scripts.warnings()) == scripts.log.count("powersgd loses small") == (settings == MIXED)
     )
-    assert "runs as PyTorch operations" not in scripts.log
+    assert "is encoded on the CPU" not in scripts.log
     for _, counted in results:
         assert counted["host_waits"] == 0 and counted["bytes_to_host"] < 100  # the recorded loss
     if model == BUCKETS:

@@ -11,8 +11,8 @@ START = """
 import math, sys, torch, torch.distributed as dist, simulated_gpu as gpu
 from unittest import mock
 from lockstep._base.compression_plan import CompressionPlan
-from lockstep._run.compression import kernels as device_kernels
-from lockstep._run.compression.normalised import Squares
+from lockstep._run.compression import gpu_kernels, kernels as device_kernels
+from lockstep._run.compression.encoding import Squares
 from lockstep._run.compression.ranks import Ranks
 from lockstep._run.compression.reduce_scatter import reduce_scatter
 from lockstep._run.compression.device_exchange import DeviceExchange
@@ -61,12 +61,12 @@ assert not means(CPU, [2])[0].equal(expected[2]), "the residual must matter"
 whole = gradients(0, CPU)["a"].view(-1)[:660].bfloat16()
 sums = [torch.empty(660 // size, device=each) for each in RANKS]
 for each, total in zip(RANKS, sums):
-    operations, _ = device_kernels.fastest("int4", True, each)
+    operations, _ = device_kernels.format_for("int4", True, each)
     reduce_scatter(operations, None, RANKS[each], [whole.to(each).view(size, -1)], [total], 1)
 torch.testing.assert_close(*sums, check_device=False)
 whole[::300] = 0
 for each, total in zip(RANKS, sums):
-    operations, _ = device_kernels.fastest("int4", True, each)
+    operations, _ = device_kernels.format_for("int4", True, each)
     inputs = [whole.to(each).view(size, -1)]
     reduce_scatter(operations, Squares(None, 4), RANKS[each], inputs, [total], 1)
 assert sums[0].cpu().equal(sums[1]) and (rank or sums[1][0] == 0)
@@ -113,13 +113,16 @@ dist.barrier(RANKS[CPU].group)
 # The second rank's kernels compute wrong results.
 BROKEN = """
 if rank == 1:
-    device_kernels.Kernels.decode = lambda *arguments: None
+    launch = gpu_kernels.launch
+    gpu_kernels.launch = lambda *given: "decode" in given[1] or launch(*given)
 assert means(GPU, [0, 1]).equal(means(CPU, [0, 1]))
-operations, notes = device_kernels.fastest("int4", True, GPU)
+PLAN = CompressionPlan("int2", {"int2": {"normalise": True}})
+assert means(GPU, range(10)).equal(means(CPU, range(10)))
+operations, notes = device_kernels.format_for("int4", True, GPU)
 assert isinstance(operations, device_kernels.Kernels) == (rank == 0) == (not notes)
 """
 WITHOUT_NVRTC = """
-device_kernels.load_nvrtc = mock.Mock(side_effect=OSError("no NVRTC"))
+gpu_kernels.load_nvrtc = mock.Mock(side_effect=OSError("no NVRTC"))
 model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(99, 99, device=GPU))
 for _ in range(3):
     model(torch.ones(99, device=GPU)).sum().backward()
@@ -131,7 +134,7 @@ def test_kernels_agree_with_the_operations_for_all_formats_and_layouts(scripts):
 
 
 @pytest.mark.parametrize("nodes", [1, 2])
-def test_int4_gives_the_bits_of_the_operations_at_a_low_cost(scripts, nodes):
+def test_int4_gives_the_bits_of_the_cpu_at_a_low_cost(scripts, nodes):
     scripts.write(START, AGREES, ONE_NODE_ALONE, COSTS)
     costs = re.search(r"costs: ([\d.]+) ([\d.]+) ([\d.]+)", scripts.run(ranks=2 * nodes))
     held, kernels, moved = map(float, costs.groups())
@@ -141,7 +144,7 @@ def test_int4_gives_the_bits_of_the_operations_at_a_low_cost(scripts, nodes):
 
 
 @pytest.mark.parametrize("nodes", [1, 2])
-def test_int2_agrees_with_the_operations_and_costs_less_than_feedback(scripts, nodes):
+def test_int2_agrees_with_the_cpu_and_costs_less_than_feedback(scripts, nodes):
     scripts.write(START, NORMALISED, COSTS, 'PLAN = CompressionPlan("int4", {"int4": INT4})', COSTS)
     log = scripts.run(ranks=2 * nodes)
     costs = [[*map(float, each)] for each in re.findall(r"costs: ([\d.]+) ([\d.]+)", log)]
@@ -169,7 +172,7 @@ def test_kernels_compile_for_a_gpu_that_is_newer_than_nvrtc(scripts):
     newer = """
     major, _ = torch.cuda.get_device_capability()
     torch.cuda.get_device_capability = lambda _: (major, 4)
-    assert isinstance(device_kernels.fastest("int4", True, GPU)[0], device_kernels.Kernels)
+    assert isinstance(device_kernels.format_for("int4", True, GPU)[0], device_kernels.Kernels)
     from lockstep._run.compression.codecs import share_size
     assert share_size(10**6) // 256 * 130 % 16 == 0 and share_size(1) == 256
     """
@@ -185,4 +188,4 @@ def test_a_rank_with_wrong_kernels_falls_back_alone(scripts):
 def test_a_job_without_nvrtc_falls_back_with_a_note(scripts):
     scripts.write(START, WITHOUT_NVRTC)
     log = scripts.run("--set", "compress.name=int4", ranks=2)
-    assert len(re.findall("int4 runs as PyTorch operations.*: no NVRTC", log)) == 1
+    assert len(re.findall("int4 is encoded on the CPU.*: no NVRTC", log)) == 1

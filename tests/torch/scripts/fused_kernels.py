@@ -1,8 +1,9 @@
-"""Compares the fused kernels of the integer formats with the PyTorch operations, on one GPU.
+"""Compares the fused kernels of the integer formats with their reference in PyTorch operations.
 
-    PYTHONPATH=python python3 tests/torch/scripts/fused_kernels.py
+    lockstep run tests/torch/scripts/fused_kernels.py
 
-It needs no build of Lockstep. On a real GPU, it also times the kernels of an exchange.
+It tests those of the first GPU, or without one those of the CPU. On a real GPU, it also times the
+kernels of an exchange.
 """
 
 import itertools
@@ -10,18 +11,18 @@ import math
 import os
 import statistics
 import time
-from unittest import mock
 
 import torch
+from reference_formats.operations import Operations
 
 from lockstep._base.compression_plan import CompressionPlan
 from lockstep._run.compression import kernels as device_kernels
 from lockstep._run.compression.device_exchange import DeviceExchange
-from lockstep._run.compression.encoding import BLOCK, Operations, Padded, Residual
-from lockstep._run.compression.normalised import Squares
+from lockstep._run.compression.encoding import BLOCK, Padded, Residual, Squares
 from lockstep._run.compression.ranks import Ranks, plan_stages
 
-GPU, CPU = torch.device("cuda", 0), torch.device("cpu")
+CPU = torch.device("cpu")
+GPU = torch.device("cuda", 0) if torch.cuda.is_available() else CPU
 FORMATS = ("int4", True), ("int8", False), ("int4", False), ("int8", True)
 # Each layout is the shapes of some tensors, and whether they are transposed. The kernels copy the
 # last two into one tensor first.
@@ -64,7 +65,7 @@ def check_any_values_decode_to_the_same_bits(kernels, operations):
     blocks[6, 3], blocks[7, 200], blocks[8, 77] = math.nan, math.inf, -math.inf
     decoded = []
     for encoder, decoder in itertools.product((kernels, operations), repeat=2):
-        values = Padded([blocks.to(GPU)], [blocks.numel()])
+        values = Padded([blocks.to(GPU, copy=True)], [blocks.numel()])
         payload = encoder.encode(values, None)
         decoder.decode(payload, 1, values)
         assert kernels.extents(payload).isfinite().view(-1).tolist() == [True] * 6 + [False] * 3
@@ -127,7 +128,7 @@ class Alone(Ranks):
         return rows.repeat(self.size, 1)
 
 
-def time_exchange(name, settings, label):
+def time_exchange(name, settings):
     """Prints the cost of a step for the matrices of 12 layers of GPT-2, one layer per bucket."""
     shapes = (2304, 768), (768, 768), (3072, 768), (768, 3072)
     buckets = [
@@ -154,7 +155,7 @@ def time_exchange(name, settings, label):
         gpu_ms.append(start.elapsed_time(end))
     count, gpu_ms = sum(map(torch.numel, gradients.values())), gpu_ms[11:]
     print(
-        f"{name} {settings} as {label}, {count / 1e6:.0f} million parameters, without NCCL: GPU "
+        f"{name} {settings}, {count / 1e6:.0f} million parameters, without NCCL: GPU "
         f"{statistics.median(gpu_ms):.2f} ms ({min(gpu_ms):.2f} to {max(gpu_ms):.2f}), host "
         f"{statistics.median(host_ms):.2f} ms, peak "
         f"{(torch.cuda.max_memory_allocated() - before) / count:.2f} bytes per parameter"
@@ -165,16 +166,13 @@ def time_exchanges():
     formats = [(name, {"normalise": True}) for name in ("int2", "int4")]
     formats += [("int4", {"rotate": True, "feedback": True}), ("int8", {"feedback": False})]
     for name, settings in formats:
-        time_exchange(name, settings, "kernels")
-    with mock.patch.object(device_kernels, "fastest", lambda *key: (Operations(*key[:2]), [])):
-        for name, settings in formats:
-            time_exchange(name, settings, "operations")
+        time_exchange(name, settings)
 
 
 if __name__ == "__main__":
     torch.manual_seed(0)
     for name, rotates in FORMATS:
-        kernels, notes = device_kernels.fastest(name, rotates, GPU)
+        kernels, notes = device_kernels.format_for(name, rotates, GPU)
         assert isinstance(kernels, device_kernels.Kernels), notes
         operations = Operations(name, rotates)
         layouts = LAYOUTS if (name, rotates) == FORMATS[0] else LAYOUTS[:1]
@@ -183,5 +181,5 @@ if __name__ == "__main__":
     for bits in 2, 4, 8, 16:
         check_normalised_blocks_have_the_same_bits(kernels, operations, bits)
     print("the kernels agree with the operations")
-    if "SIMULATED_GPU_BUILD" not in os.environ:
+    if GPU != CPU and "SIMULATED_GPU_BUILD" not in os.environ:
         time_exchanges()

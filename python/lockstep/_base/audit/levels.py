@@ -74,7 +74,7 @@ class Levels:
 
     def resume(self, name: str, limits: Mapping[str, str]) -> None:
         """Continues `auto` from an earlier level."""
-        self.choice.name = name
+        self.choice.follow(name)
         self.limits.resume(limits, self.audit.steps)
         self._forget_plans()
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Sequence
-from typing import Any, Union
+from typing import Any, Generic, TypeVar, Union
 
 import torch
 import torch.distributed as dist
@@ -38,13 +37,28 @@ COLLECTIVES = {
 }
 SUM, AVG = int(dist.ReduceOp.SUM), int(dist.ReduceOp.AVG)  # type: ignore[call-overload]
 Whole = Union[Tensor, Sequence[Tensor]]  # a tensor, or a list with its part of each rank
+T = TypeVar("T")
+
+
+class cached(Generic[T]):  # noqa: N801
+    """Like functools.cached_property, which takes a lock before Python 3.12."""
+
+    def __init__(self, compute: Callable[[Any], T]) -> None:
+        self.compute = compute
+
+    def __get__(self, instance: Any, owner: object = None) -> T:
+        value = vars(instance)[self.compute.__name__] = self.compute(instance)
+        return value
 
 
 def tensors_in(argument: Any) -> list[Tensor]:
     """Returns the tensors in nested lists."""
-    if isinstance(argument, (list, tuple)):
-        return [each for member in argument for each in tensors_in(member)]
-    return [argument] if isinstance(argument, Tensor) else []
+    if not isinstance(argument, (list, tuple)):
+        return [argument] if isinstance(argument, Tensor) else []
+    tensors = []
+    for member in argument:
+        tensors += [member] if type(member) is Tensor else tensors_in(member)
+    return tensors
 
 
 def _without_subclasses(argument: Any) -> Any:
@@ -94,22 +108,34 @@ class Call:
         position = self.signature.positions.get(name, len(self.arguments))
         return self.arguments[position] if position < len(self.arguments) else default
 
-    @functools.cached_property
+    @cached
     def group(self) -> Any:
         return dist.ProcessGroup.unbox(self.arguments[self.signature.group])
 
-    @functools.cached_property
+    @cached
     def wholes(self) -> Sequence[Whole]:
         wholes = _without_subclasses(self.arguments[self.signature.whole])
         return wholes if isinstance(wholes, list) else [wholes]
 
-    @functools.cached_property
+    @cached
     def parts(self) -> Sequence[Tensor]:
         return tensors_in(_without_subclasses(self.arguments[self.signature.part]))
 
-    @functools.cached_property
+    @cached
     def tensors(self) -> list[Tensor]:
         return tensors_in(self.wholes)
+
+    @property
+    def dense_bytes(self) -> int:
+        """Returns the size of the wholes, or 0 unless all are dense. Each call needs it, so it
+        avoids the other attributes."""
+        size = 0
+        for each in tensors_in(self.arguments[self.signature.whole]):
+            plain = without_subclass(each)
+            if plain.layout != torch.strided:
+                return 0
+            size += plain.nbytes
+        return size
 
     @property
     def outputs(self) -> list[Tensor]:
@@ -120,7 +146,7 @@ class Call:
     def device(self) -> torch.device:
         return (self.tensors or self.parts)[0].device
 
-    @functools.cached_property
+    @cached
     def reduction(self) -> int | None:
         """Returns a value of ReduceOp, or None if the call has none, or PyTorch does not tell."""
         read = getattr(self._argument("reduce_op", None), "op", None)

@@ -62,22 +62,25 @@ class Entrance:
         call, endings = Call(signature, arguments, backend), []
         try:
             for observer in self.observers[signature.name]:
-                if ending := self._guarded(observer, observer.notice, call):
-                    endings.append((observer, ending))
+                try:
+                    if ending := observer.notice(call):
+                        endings.append((observer, ending))
+                except FAULTS as error:
+                    self._disable(observer, error)
             return backend() if self.server is None else self.server(call)
         finally:
-            for observer, ending in reversed(endings):
-                self._guarded(observer, ending)
+            while endings:
+                observer, ending = endings.pop()
+                try:
+                    ending()
+                except FAULTS as error:
+                    self._disable(observer, error)
 
-    def _guarded(self, observer: CallObserver, function: Callable[..., Any], *given: Call) -> Any:
-        """Returns the result of an observer's function, or None after it has failed."""
-        try:
-            return function(*given)
-        except FAULTS as error:
-            if not observer.subject:
-                raise
-            raise_if_own_bug(error)
-            for name, observers in self.observers.items():
-                self.observers[name] = [each for each in observers if each is not observer]
-            self.warn(f"{observer.subject} will no longer be recorded, because of {error!r}")
-            return None
+    def _disable(self, observer: CallObserver, error: Exception) -> None:
+        """Removes and names an observer that has failed. Without a subject, it raises the error."""
+        if not observer.subject:
+            raise error
+        raise_if_own_bug(error)
+        for name, observers in self.observers.items():
+            self.observers[name] = [each for each in observers if each is not observer]
+        self.warn(f"{observer.subject} will no longer be recorded, because of {error!r}")

@@ -68,7 +68,8 @@ class Gathers(Lane):
         self.link: Link = kind(self.context, self.members, self.hosts)
         self.copies = Copies(self.link, self.group.rank(), self.hosts)
         setting = "auto" if self.context.options.lossless == "auto" else ON
-        self.choice = Choice(setting, self.link.deciders, self._probe, lambda _: None, ("none", ON))
+        names, link = ("none", ON), self.context.link_of(self.group)
+        self.choice = Choice(setting, self.link.deciders, self._probe, lambda _: None, names, link)
         self.context.gathers.append(self)
         self.context.has_gathered = True
         self._find_room()

@@ -39,6 +39,7 @@ from .sums import Sums
 # The caller of a deferred sum on a GPU waits this long for it to be enqueued, so that NCCL's calls
 # keep the script's order. Only a rank that is far ahead of another one waits in vain.
 PATIENCE_S = 0.2
+SERVED = *SUMS, ALL_GATHER, BROADCAST
 END_S = 5  # for the thread of a destroyed group
 
 
@@ -129,36 +130,34 @@ class Interception(Observer):
 
     def _serve(self, call: Call) -> Any:
         """Collective. Returns the result of the call's operator."""
-        if call.collective in MESSAGES:
-            self._trace(call)
-            return call.backend()
         if self.groups.is_own_traffic():
-            if (channel := self.channels.get(call.group)) is not None:
+            channel = None if call.collective in MESSAGES else self.channels.get(call.group)
+            if channel is not None:
                 channel.drain()
             return call.backend()
-        lane = self._lane_of(call)
+        is_large = call.collective in SERVED and call.dense_bytes > lanes.SMALL_BYTES
+        lane = self._lane_of(call) if is_large else None
         note = None if lane is None else lane.notice(call)
-        self._trace(call)
+        if self.passes.trace is not None:
+            self.passes.trace.note_call(call)
         if lane is None or note is None:
-            channel = self.channels.get(call.group)
-            if channel is None or channel.is_transparent:
-                return call.backend()
-            return channel.execute(call, None, blocks=False, patience_s=0)
+            return self._pass_on(call) if self.channels else call.backend()
         self.in_flight.add(lane)
         patience_s = PATIENCE_S if isinstance(lane, Sums) and call.device.type == "cuda" else 0
         serve = functools.partial(lane.run, call, note)
         return lane.channel.execute(call, serve, lane.blocks(call, note), patience_s, lane.waiting)
 
-    def _trace(self, call: Call) -> None:
-        if (trace := self.passes.trace) is not None and not self.groups.is_own_traffic():
-            trace.note_call(call)
+    def _pass_on(self, call: Call) -> Any:
+        """Lets the backend execute a call, in its order among those of the group's lanes."""
+        channel = None if call.collective in MESSAGES else self.channels.get(call.group)
+        if channel is None or channel.is_transparent:
+            return call.backend()
+        return channel.execute(call, None, blocks=False, patience_s=0)
 
     def _lane_of(self, call: Call) -> Lane | None:
-        """Counts a call in its lane and returns the lane. Returns None if no lane suits the call,
-        or if its lane is skipping it."""
+        """Counts a large call in its lane and returns the lane. Returns None if no lane suits the
+        call, or if its lane is skipping it."""
         is_sum = call.collective in SUMS
-        if not (is_sum or call.collective in (ALL_GATHER, BROADCAST)) or not _is_large(call):
-            return None
         if is_sum and not (call.tensors[0].dtype in COMPRESSIBLE and call.reduction in (SUM, AVG)):
             return None
         key = call.group, call.collective if is_sum else WEIGHTS, call.device.type
@@ -248,11 +247,8 @@ class Interception(Observer):
 
         @functools.wraps(wait)
         def timed(*arguments: Any, **keywords: Any) -> Any:
+            if not self.in_flight:
+                return wait(*arguments, **keywords)
             return self._time_wait(wait, *arguments, **keywords)
 
         return torch_private.as_override(timed)
-
-
-def _is_large(call: Call) -> bool:
-    is_dense = all(each.layout == torch.strided for each in call.tensors)
-    return is_dense and sum([each.nbytes for each in call.tensors]) >= lanes.LARGE_BYTES

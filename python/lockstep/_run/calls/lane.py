@@ -22,7 +22,7 @@ from .channel import Channel
 from .members import Members
 from .protocol import Duty, Protocol
 
-LARGE_BYTES = 8192  # a smaller call costs mostly latency
+SMALL_BYTES = 8191  # a call of at most this size costs mostly latency
 
 
 @dataclass

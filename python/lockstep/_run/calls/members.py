@@ -17,6 +17,7 @@ from torch import Tensor
 
 from ..._base.group import Buffer, Place
 from ..._base.torch_private import group_device_types
+from ..._base.torch_private_dispatch import unprofiled
 
 T = TypeVar("T")
 GPU_DELAY = 3  # rounds after which a GPU has almost always completed a sum
@@ -37,7 +38,8 @@ class Members:
 
     def _sum(self, values: Tensor) -> Tensor:
         sums = values.to(self.device)
-        dist.all_reduce(sums, group=self.group)
+        with unprofiled():  # a profile would count it as a call of the script
+            dist.all_reduce(sums, group=self.group)
         return sums.cpu()
 
     def sum_integers(self, values: Sequence[int]) -> list[int]:

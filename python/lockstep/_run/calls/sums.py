@@ -1,14 +1,18 @@
 """The lane that compresses the all-reduces or the reduce-scatters of a group, where they have
 gradients.
 
-Once `auto` or the user has selected a compressor, the lane observes some rounds, and its members
-agree on the sites (survey.py). Each later call is sent as the site that they all expect, unless
-their ballots say otherwise (comm/lanes/site_order.h). The formats, the audit and the controller are
-those of DDP.
+The lane observes some rounds. Once `auto` or the user has selected a compressor, its members agree
+on the sites (survey.py). Each later call is sent as the site that they all expect, unless their
+ballots say otherwise (comm/lanes/site_order.h). The formats, the audit and the controller are those
+of DDP.
+
+If a compressor is likely, the first observation begins with the lane, and runs while `auto` is
+still timing the steps. Otherwise it follows the selection.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -43,7 +47,9 @@ class Sums(Lane):
         self.inspector = Inspector(passes, context.directory.print)
         self.average: Average | None = None
         self.survey: Survey | None = None  # during an observation
-        self.observed = 0  # the number of this round in an observation, or 0
+        is_likely = context.spans_nodes(self.group) or not context.options.compression.levels
+        # The number of this round in an observation, or 0. Two steps precede the first round.
+        self.observed = BLIND_ROUNDS if is_likely else 0
         self.next_observation = 0  # a round
         self.patience = FIRST_PATIENCE  # doubles each time
         self.sites: dict[Key, Site] = {}
@@ -54,7 +60,7 @@ class Sums(Lane):
         self.has_news = False  # this round has had one
         self.values = self.site_values = 0  # in this round, and those of them that are in segments
         self.last = torch.empty(0)  # has the type and the device of the latest call
-        self.last_step = 0
+        self.last_step = -math.inf  # that of the latest call that may have had gradients
         self.has_warned = False
 
     @property
@@ -75,6 +81,7 @@ class Sums(Lane):
         self.average.levels.overlaps = False
         self.choice = self.average.choice
         self.choice.announce = self._announce
+        self._continue_observation()
 
     def close(self) -> None:
         if self.average is not None:
@@ -102,21 +109,32 @@ class Sums(Lane):
         self._end_step_of(average)
         self.usual_round = self.usual_round if self.has_news else self.rounds
         self.has_news, self.values, self.site_values = False, 0, 0
+        self._continue_observation()
         if not average.intended.label:
-            self.observed, self.survey = 0, None
+            if average.choice.is_settled:
+                self.observed, self.survey = 0, None
             return 0 if average.twin else self.rounds_to_skip()
-        if self.survey is not None and self.observed == BLIND_ROUNDS + RECORDED_ROUNDS:
+        if self.survey is not None and not self.observed:
             self._adopt(self.survey.agree(self.members), average)
             if not self.rounded:
                 self._release()
                 self.next_observation = 0
                 return OBSERVING_PERIOD
-        elif self.observed or self._is_observation_due():
-            self.survey = self.survey or Survey(self.context, self.collective)
-            self.observed += 1
+        elif not self.observed and self._is_observation_due():
+            self._observe_next_round()
         if self.rounded and average.plan.label and average.exchange is None:
             self._create(average)
         return 0
+
+    def _continue_observation(self) -> None:
+        if self.observed == BLIND_ROUNDS + RECORDED_ROUNDS:
+            self.observed = 0  # the survey is complete
+        elif self.observed:
+            self._observe_next_round()
+
+    def _observe_next_round(self) -> None:
+        self.survey = self.survey or Survey(self.context, self.collective)
+        self.observed += 1
 
     def _end_step_of(self, average: Average) -> None:
         """Collective. Until they are observed, all values may be gradients. With accumulation, a
@@ -136,7 +154,7 @@ class Sums(Lane):
 
     def _adopt(self, agreement: Agreement, average: Average) -> None:
         """Ends an observation, and expects the agreed sites from the next call on."""
-        self.observed, self.survey, self.usual_round = 0, None, self.rounds
+        self.survey, self.usual_round = None, self.rounds
         self.next_observation = self.rounds + OBSERVING_PERIOD
         earlier = [each.segments for each in self.rounded]
         self.sites = agreement.sites
@@ -171,18 +189,23 @@ class Sums(Lane):
 
     def notice(self, call: Call) -> Note:
         note = super().notice(call)
-        self.last_step = note.step
+        if self.choice is not None or self.marks.has_gradients:
+            self.last_step = note.step
         # A deferred call may still switch the lane on, so the key is needed in any case.
         if has_equal_rows(call) and call.is_regular:
-            key, gradients = self.inspector.key_of(call), {}
-            if self.observed >= BLIND_ROUNDS:
-                least = max(self.context.options.compression.min_elements, 1)
-                gradients = self.inspector.gradients(call, least) or {}
-            site = self.sites.get(key) if self.is_on else None
-            if site is not None and site.segments and not self.inspector.confirms(site, call):
-                site = None
-            note.finding = Finding(key, gradients, site)
+            note.finding = self._examine(call)
         return note
+
+    def _examine(self, call: Call) -> Finding:
+        """Until its witnesses have seen a pass, only the observation can confirm a new site."""
+        key, gradients = self.inspector.key_of(call), {}
+        site = self.sites.get(key) if self.is_on else None
+        if self.observed >= BLIND_ROUNDS or (site is not None and not site.is_armed):
+            least = max(self.context.options.compression.min_elements, 1)
+            gradients = self.inspector.gradients(call, least) or {}
+        if site is not None and site.segments and not self.inspector.confirms(site, call):
+            site = None
+        return Finding(key, gradients, site)
 
     def blocks(self, call: Call, note: Note) -> bool:
         if super().blocks(call, note):
@@ -194,9 +217,13 @@ class Sums(Lane):
         return 0 <= expected < len(self.rounded) and not is_enqueued
 
     def _found(self, finding: Finding) -> int:
-        """Returns the number of the confirmed site, unless a new agreement has replaced it."""
-        site = finding.site
-        return site.number if site and site is self.sites.get(finding.key) else NO_SITE
+        """Returns the number of the site that this rank has confirmed or observed. A new agreement
+        may have replaced the one that it has confirmed."""
+        site = self.sites.get(finding.key)
+        if site is None:
+            return NO_SITE
+        is_observed = not site.is_armed and finding.gradients.keys() >= {*site.segments.values()}
+        return site.number if site is finding.site or is_observed else NO_SITE
 
     def serve(self, call: Call, note: Note) -> bool:
         average = self.average
@@ -204,10 +231,12 @@ class Sums(Lane):
         self.last = call.tensors[0].new_empty(0)
         self.values += sum(each.numel() for each in call.tensors)
         average.add_transfer(*call.tensors)
-        if note.finding is None or not average.intended.label:
+        if note.finding is None:
             return False
         if self.survey is not None and self.observed > BLIND_ROUNDS:
             self.survey.record(note.finding.key, note.finding.gradients)
+        if not average.intended.label:
+            return False
         shape = self.shape_numbers.get(shape_of(call), -1)
         expected = self.protocol.expected(shape)
         self.has_news |= expected == NO_SITE

@@ -87,7 +87,8 @@ class Average:
         self.layout = members, list(model)
         if setting.levels and len(model) > len(members):
             self.deciders = context.groups.connect(sorted(model), settings, name="compression")
-        self.choice = Choice(setting.name, self.deciders, self._sum, context.directory.print)
+        announce, link = context.directory.print, context.link_of(process_group)
+        self.choice = Choice(setting.name, self.deciders, self._sum, announce, link=link)
         self.clock = self.choice.clock
         self.audit = Audit(self._sum, ranks.size, ranks.rank if scatters else None)
         parts = self.choice, self.audit, context.findings, self._say

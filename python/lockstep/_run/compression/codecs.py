@@ -17,8 +17,7 @@ import torch
 from ..._base.compression_plan import FILL_STEPS
 from ..._base.stepping import is_capturing
 from . import kernels
-from .encoding import BLOCK, HALVES, Padded, Residual, State
-from .normalised import FILL_BITS, MEMORY_STEPS, Squares
+from .encoding import BLOCK, HALVES, Format, Padded, Residual, Squares, State
 from .ranks import Ranks
 
 Tensors = Mapping[str, torch.Tensor]
@@ -26,6 +25,8 @@ Tensors = Mapping[str, torch.Tensor]
 ALIGNED_ROWS = 8
 # Below this fraction of its length, an orthogonalised vector is only rounding error.
 VANISHED = 1e-6
+# comm/compress/codes.h explains these constants of the normalised format.
+FILL_BITS, MEMORY_STEPS = 16, 50
 
 
 def share_size(values: int) -> int:
@@ -40,6 +41,19 @@ def in_memory_order(tensor: torch.Tensor) -> torch.Tensor:
     if tensor.is_contiguous():
         return tensor
     return tensor.permute(sorted(range(tensor.ndim), key=tensor.stride, reverse=True))
+
+
+def send_to_owners(
+    operations: Format, ranks: Ranks, payload: torch.Tensor, states: Sequence[State]
+) -> torch.Tensor:
+    """Collective. The first shot of every compressed sum. `payload` has the chunks in the order of
+    their owners. Returns the payloads of this rank's chunk, one from each node or from each rank.
+    `states` are those of the sums within the node, if there are any."""
+    *within, last = ranks.stages
+    for stage, state in zip(within, states):
+        received = ranks.all_to_all(payload, stage)
+        payload = operations.encode_sum(received, len(stage.sources), 1, state)
+    return ranks.all_to_all(payload, last)
 
 
 class Codec:
@@ -96,7 +110,7 @@ class TwoShot(Codec):
     ) -> None:
         super().__init__(ranks, tensors)
         rotates = bool(settings.get("rotate"))
-        self.operations, self.notes = kernels.fastest(name, rotates, self.empty.device)
+        self.operations, self.notes = kernels.format_for(name, rotates, self.empty.device)
         # Tensors share no block, because their scales can differ by any factor.
         self.sizes = {key: size + -size % BLOCK for key, size in self.sizes.items()}
         values = sum(self.sizes.values())
@@ -106,7 +120,7 @@ class TwoShot(Codec):
         if not settings["feedback"]:
             return
         self.roles = torch.arange(2, device=self.empty.device)  # Residual's source and target
-        row_bytes = self.operations.of_residual().row_bytes
+        row_bytes = self.operations.residual_row_bytes
         rows = self.roles.new_zeros(blocks, 2, row_bytes, dtype=torch.int8)
         self.state = [rows, self.roles]
         kept, new = self.roles.split(1)
@@ -120,13 +134,12 @@ class TwoShot(Codec):
         return [chunks[each.start : each.stop].flatten(0, 1) for each in kept]
 
     def _average(self, values: Padded) -> torch.Tensor:
-        payload = self.operations.encode(values, self.states[0])
-        for stage, state in zip(self.ranks.stages, self.states[1:]):
-            divisor = self.ranks.size if stage is self.ranks.stages[-1] else 1
-            received = self.ranks.all_to_all(payload, stage)
-            payload = self.operations.encode_sum(received, len(stage.sources), divisor, state)
-        payload = self.ranks.all_gather(payload)
-        self.operations.decode(payload, 1, values, self.states[0])
+        operations, ranks = self.operations, self.ranks
+        own, *within, last = self.states
+        received = send_to_owners(operations, ranks, operations.encode(values, own), within)
+        mean = operations.encode_sum(received, len(ranks.stages[-1].sources), ranks.size, last)
+        payload = ranks.all_gather(mean)
+        operations.decode(payload, 1, values, own)
         return self.operations.extents(payload)
 
     def end_step(self, is_finite: torch.Tensor) -> None:

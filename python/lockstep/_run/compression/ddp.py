@@ -117,8 +117,11 @@ class Hook:
         average.end_step(self.parameters, self.gradients)
         self.steps += 1
         # By then, DDP has cut its buckets in the order in which the backward pass completes them.
-        is_cut = self.steps >= (3 if getattr(self.model(), "static_graph", False) else 2)
-        if is_cut and self.gradients and average.plan.label and average.exchange is None:
+        cut_step = 3 if getattr(self.model(), "static_graph", False) else 2
+        # After a resume, `auto` knows its level, and does not wait for that order.
+        may_begin = self.steps >= cut_step or bool(average.plan.levels)
+        is_due = average.exchange is None or self.steps == cut_step
+        if may_begin and is_due and self.gradients and average.plan.label:
             average.create(self.buckets)
         elif self.steps == 2 and not self.gradients:
             average.context.warn_not_applied(

@@ -1,27 +1,21 @@
-"""The payloads of bf16, fp16 and the integers, computed by PyTorch operations.
+"""What the formats of a compressed sum have in common, and the formats bf16 and fp16.
 
-A block is 256 values that share a scale, and a row of a payload encodes one block. For int8 and
-int4, the kernels of kernels.py compute the same bits with far less memory traffic.
+A *block* is 256 values that share a scale, and a *row* of a payload encodes one block. kernels.py
+has the integer formats.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
-from typing import NamedTuple, Union
+from typing import NamedTuple, Protocol, Union
 
 import torch
 from torch import Tensor
 
 from ..._base import torch_private
-from . import normalised
-from .normalised import Squares
-from .rotation import BLOCK as BLOCK
-from .rotation import SIDE, rotation
 
+BLOCK = 256
 HALVES = {"bf16": torch.bfloat16, "fp16": torch.float16}
-LEVELS = {"int8": 127, "int4": 7}
-SMALLEST_SCALE = 1e-35  # as in comm/compress/codes.h
 
 
 class Padded(NamedTuple):
@@ -64,111 +58,65 @@ class Residual(NamedTuple):
     target: Tensor  # [1]: the row that it overwrites with its error
 
 
-State = Union[Residual, Squares, None]  # mean squares select the normalised format
+class Squares(NamedTuple):
+    """The running mean squares of some blocks in one exchange. They select the normalised format of
+    comm/compress/patterns/normalised.h."""
+
+    rows: Tensor | None  # int16, the upper halves of floats; without them, all units are 1
+    bits: int  # of the payload to encode
+    age: int = 0  # the earlier exchanges, up to kMemorySteps
 
 
-class Operations:
-    """Encodes and decodes one format.
+State = Union[Residual, Squares, None]
 
-    A rotation spreads the outliers of a block over all its values, so that one scale fits them. It
-    is linear, so it is applied once before all sums, and undone once after them.
-    """
 
-    def __init__(self, name: str, rotates: bool = False) -> None:
-        self.rotates = rotates
-        self.half = HALVES.get(name)
-        self.levels = LEVELS.get(name, 0)
-        self.code_bytes = BLOCK // 2 if name == "int4" else BLOCK
-        self.row_bytes = 2 * BLOCK if self.half else self.code_bytes + 2  # with a bf16 scale
+class Format(Protocol):
+    """Encodes and decodes blocks. No method reads a GPU's values on the host, unless it says so."""
 
-    def of_residual(self) -> Operations:
-        """Returns the format in which this format's rounding errors are stored."""
-        return Operations("bf16" if self.half else "int8")
+    residual_row_bytes: int
 
     def encode(self, values: Padded, state: State, divisor: int = 1) -> Tensor:
-        """Returns the payload of the rotated values / `divisor`, and updates a residual."""
-        blocks = values.flat().float().view(-1, BLOCK)
-        if isinstance(state, Squares):
-            return self.encode_normalised(blocks.mul_(1 / divisor), state)
-        if self.rotates:
-            blocks = (blocks @ rotation(blocks.device)).div_(SIDE)
-        return self._feed_back(blocks, divisor, state)
+        """Returns the payload of the values / `divisor`, and updates a residual."""
 
     def encode_sum(self, rows: Tensor, copies: int, divisor: int, state: State) -> Tensor:
         """Returns the payload of the sum of `copies` payloads / `divisor`; updates a residual."""
-        if isinstance(state, Squares):
-            blocks = self.decode_normalised(rows, copies, state).mul_(1 / divisor)
-            return self.encode_normalised(blocks, state)
-        return self._feed_back(self._blocks(rows, copies), divisor, state)
 
     def decode(self, received: Tensor, copies: int, values: Padded, state: State = None) -> None:
-        """Writes the sum of `copies` payloads, rotated back, into `values`, and updates mean
-        squares. One payload gives the same bits on every device."""
-        if isinstance(state, Squares):
-            blocks = self.decode_normalised(received, copies, state)
-            self.update_squares(blocks, state)
-            return values.assign(blocks.view(-1))
-        # Adding zero turns -0 into +0, so that no implementation differs in that bit.
-        values.assign(self._blocks(received, copies, self.rotates).add_(0.0).view(-1))
-
-    def encode_normalised(self, blocks: Tensor, squares: Squares) -> Tensor:
-        return normalised.encode(blocks, squares)
-
-    def decode_normalised(self, payloads: Tensor, copies: int, squares: Squares) -> Tensor:
-        return normalised.decode(payloads, copies, squares)
-
-    def update_squares(self, blocks: Tensor, squares: Squares) -> None:
-        normalised.update(blocks, squares)
+        """Writes the sum of `copies` payloads into `values`, and updates mean squares."""
 
     def extents(self, payload: Tensor) -> Tensor:
         """Returns a view of a payload that is finite only if the payload's values are."""
-        return payload.view(self.half) if self.half else payload.view(torch.bfloat16)[:, -1:]
 
-    def _feed_back(self, blocks: Tensor, divisor: int, residual: Residual | None) -> Tensor:
+
+class Halves:
+    """The Format of bf16 or fp16. Its residual is bf16."""
+
+    residual_row_bytes = 2 * BLOCK
+
+    def __init__(self, dtype: torch.dtype) -> None:
+        self.dtype = dtype
+
+    def encode(self, values: Padded, state: State, divisor: int = 1) -> Tensor:
+        return self._round(values.flat().float().view(-1, BLOCK), divisor, state)
+
+    def encode_sum(self, rows: Tensor, copies: int, divisor: int, state: State) -> Tensor:
+        return self._round(self._sum(rows, copies), divisor, state)
+
+    def decode(self, received: Tensor, copies: int, values: Padded, state: State = None) -> None:
+        values.assign(self._sum(received, copies).view(-1))
+
+    def extents(self, payload: Tensor) -> Tensor:
+        return payload.view(self.dtype)
+
+    def _sum(self, rows: Tensor, copies: int) -> Tensor:
+        return self.extents(rows).view(copies, -1, BLOCK).sum(0, dtype=torch.float32)
+
+    def _round(self, blocks: Tensor, divisor: int, state: State) -> Tensor:
         """Returns the payload of (blocks + residual) / `divisor`, and stores the new error."""
-        stored = self.of_residual()
-        if residual is not None:
-            blocks.add_(stored._blocks(residual.rows.index_select(1, residual.source)[:, 0]))
-        payload = self._payload(blocks if divisor == 1 else blocks * (1 / divisor))
-        if residual is not None:
-            errors = stored._payload(blocks.sub_(self._blocks(payload), alpha=divisor))
-            residual.rows.index_copy_(1, residual.target, errors[:, None])
-        return payload
-
-    def _payload(self, blocks: Tensor) -> Tensor:
-        """Returns the rows of bytes that encode the blocks.
-
-        For integers, a row is the codes and a bfloat16 scale. The scale is rounded up, and is
-        infinite if a value is not finite. A byte of int4 is one code plus 16 times another.
-        """
-        if self.half:
-            return blocks.to(self.half).view(torch.int8)
-        scales = torch.linalg.vector_norm(blocks, math.inf, dim=1, keepdim=True).div_(self.levels)
-        scales.nan_to_num_(math.inf, math.inf).masked_fill_(scales < SMALLEST_SCALE, 0)
-        scales.view(torch.int32).add_(0xFFFF)  # rounds the upper half, a bfloat16, up
-        upper_halves = scales.view(torch.bfloat16)[:, 1:]
-        payload = blocks.new_empty(len(blocks), self.row_bytes, dtype=torch.int8)
-        self.extents(payload).copy_(upper_halves)
-        codes = blocks.mul(upper_halves.float().reciprocal_().nan_to_num_(0, 0)).round_()
-        if self.code_bytes < BLOCK:
-            codes = codes[:, : self.code_bytes].add(codes[:, self.code_bytes :], alpha=16)
-        payload[:, : self.code_bytes].copy_(codes)
-        return payload
-
-    def _blocks(self, payload: Tensor, copies: int = 1, rotates: bool = False) -> Tensor:
-        """Returns the fp32 blocks of the sum of `copies` payloads.
-
-        Of one payload it rotates the codes, whose sums are exact in any order and also with TF32.
-        """
-        if copies > 1:
-            total = self._blocks(payload).view(copies, -1, BLOCK).sum(0)
-            return (total @ rotation(total.device).T).div_(SIDE) if rotates else total
-        if self.half:
-            return payload.view(self.half).float()
-        codes = payload[:, : self.code_bytes].float()
-        if self.code_bytes < BLOCK:
-            upper = codes.div(16).round_()
-            codes = torch.cat([codes.sub_(upper, alpha=16), upper], 1)
-        if rotates:
-            codes = (codes @ rotation(codes.device).T).div_(SIDE)
-        return codes.mul_(self.extents(payload).float())
+        if isinstance(state, Residual):
+            blocks.add_(state.rows.index_select(1, state.source)[:, 0].view(torch.bfloat16))
+        rounded = (blocks if divisor == 1 else blocks * (1 / divisor)).to(self.dtype)
+        if isinstance(state, Residual):
+            errors = blocks.sub_(rounded, alpha=divisor).bfloat16().view(torch.int8)
+            state.rows.index_copy_(1, state.target, errors[:, None])
+        return rounded.view(torch.int8)

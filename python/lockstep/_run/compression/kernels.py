@@ -1,105 +1,30 @@
-"""Runs the integer formats as the fused kernels of comm/compress/cuda/script_kernels.cuh.
+"""The integer formats, as the fused kernels that comm/compress/script_job.h describes.
 
-The NVRTC library that comes with PyTorch compiles them for the GPU at hand, and the driver launches
-them on PyTorch's current stream. So they need neither a CUDA build of Lockstep nor a compiler.
+liblockstep has them for CPUs, and gpu_kernels.py for NVIDIA's GPUs. Both give the same bits.
 """
 
 from __future__ import annotations
 
 import array
-import ctypes
+import contextlib
 import functools
 import itertools
-import math
-import os
-from collections.abc import Sequence
-from pathlib import Path
+from collections.abc import Iterator
 
 import torch
 from torch import Tensor
 
 from ..._base import torch_private
-from .encoding import BLOCK, Operations, Padded, Residual, State
-from .host_kernels import HostKernels
-from .normalised import FILL_BITS, Squares
-from .rotation import SIDE
+from ..._base.library import library
+from . import gpu_kernels
+from .encoding import BLOCK, HALVES, Format, Halves, Padded, Residual, Squares, State
 
-SOURCE = "comm/compress/cuda/script_kernels.cuh"
-PRELUDE = "comm/compress/cuda/nvrtc_prelude.h"
-REPLACED = ("algorithm", "bit", "cstdint", "cuda_fp16.h")  # by PRELUDE
-OPTIONS = ("-std=c++17", "-default-device", "-fmad=false")  # PyTorch rounds each product too
-# These mirror Element, kMostPieces and Job in SOURCE.
+LEVELS = {"int8": 127, "int4": 7}  # the largest codes
+# These mirror Element, kMostPieces and Job.
 ELEMENTS = {torch.float32: 0, torch.float16: 1, torch.bfloat16: 2}
 MOST_PIECES = 128
 JOB_BYTES = 8 * (16 + 3 * MOST_PIECES)  # 16 fields of 8 bytes, and 3 for each piece
-THREADS = 256  # per thread block
-
-
-def _source_root() -> Path:
-    """Returns the directory that has SOURCE, in the nearest checkout or installation."""
-    for parent in Path(__file__).resolve().parents:
-        for root in parent, parent / "share/lockstep/kernels":
-            if (root / SOURCE).exists():
-                return root
-    raise OSError(f"the installation lacks {SOURCE}")
-
-
-def load_nvrtc(major: str, packages: Path) -> ctypes.CDLL:
-    """Returns the NVRTC of a CUDA version from the Python packages, or else from the system."""
-    for path in packages.glob(f"nvidia/*/lib/libnvrtc.so.{major}*"):
-        # NVRTC opens its built-ins by name, and some releases have no RUNPATH to find them.
-        for builtins in path.parent.glob(f"libnvrtc-builtins.so.{major}.*"):
-            ctypes.CDLL(str(builtins))
-        return ctypes.CDLL(str(path))
-    return ctypes.CDLL("libnvrtc.so." + ("11.2" if major == "11" else major))
-
-
-def _strings(texts: Sequence[str]) -> ctypes.Array[ctypes.c_char_p]:
-    return (ctypes.c_char_p * len(texts))(*map(os.fsencode, texts))
-
-
-def compile_kernels(nvrtc: ctypes.CDLL, architecture: str) -> bytes:
-    """Returns machine code. PTX would need a driver that is as new as NVRTC."""
-    program, size = ctypes.c_void_p(), ctypes.c_size_t()
-    source = f'#include "{PRELUDE}"\n#include "{SOURCE}"'.encode()
-    empty_headers = len(REPLACED), _strings([""] * len(REPLACED)), _strings(REPLACED)
-    nvrtc.nvrtcCreateProgram(ctypes.byref(program), source, b"lockstep.cu", *empty_headers)
-    options = [f"-arch={architecture}", f"-I{_source_root()}", *OPTIONS]
-    has_failed = nvrtc.nvrtcCompileProgram(program, len(options), _strings(options))
-    getter = "nvrtcGetProgramLog" if has_failed else "nvrtcGetCUBIN"
-    nvrtc[f"{getter}Size"](program, ctypes.byref(size))
-    output = ctypes.create_string_buffer(size.value)
-    nvrtc[getter](program, output)
-    nvrtc.nvrtcDestroyProgram(ctypes.byref(program))
-    if has_failed:
-        raise OSError(f"NVRTC cannot compile for {architecture}: {os.fsdecode(output.value)}")
-    return output.raw
-
-
-_driver = functools.lru_cache(maxsize=None)(functools.partial(ctypes.CDLL, "libcuda.so.1"))
-
-
-def _call(function: str, *arguments: object) -> None:
-    if status := getattr(_driver(), function)(*arguments):
-        raise OSError(f"{function} has failed with CUDA error {status}")
-
-
-@functools.lru_cache(maxsize=None)
-def _load(device: torch.device) -> dict[str, ctypes.c_void_p]:
-    """Returns the kernels by name, compiled and loaded for the current device."""
-    nvrtc = load_nvrtc(str(torch.version.cuda).partition(".")[0], Path(torch.__file__).parents[1])
-    major, minor = torch.cuda.get_device_capability(device)
-    try:
-        code = compile_kernels(nvrtc, f"sm_{major}{minor}")
-    except OSError:  # NVRTC may be older than the GPU, which also runs the code of its family
-        code = compile_kernels(nvrtc, f"sm_{major}0")
-    names = "encode", "decode", "encode_normalised", "decode_normalised"
-    module, kernels = ctypes.c_void_p(), {name: ctypes.c_void_p() for name in names}
-    torch.cuda.current_stream(device).query()  # makes the GPU's context current
-    _call("cuModuleLoadData", ctypes.byref(module), code)
-    for name, kernel in kernels.items():
-        _call("cuModuleGetFunction", ctypes.byref(kernel), module, f"lockstep_{name}".encode())
-    return kernels
+CPU = torch.device("cpu")
 
 
 def _pieces(values: Padded) -> list[int]:
@@ -114,13 +39,18 @@ def _pieces(values: Padded) -> list[int]:
     return fields
 
 
-class Kernels(Operations):
-    """Each operation is one kernel. `device` must be the current one."""
+class Kernels:
+    """A Format in which each operation is one kernel. A GPU must be the current device.
+
+    A rotation spreads the outliers of a block over all its values, so that one scale fits them. It
+    is linear, so it is applied once before all sums, and undone once after them.
+    """
+
+    residual_row_bytes = BLOCK + 2  # a row of int8
 
     def __init__(self, name: str, rotates: bool, device: torch.device) -> None:
-        super().__init__(name, rotates)
-        self.device = device
-        self.kernels = _load(device)
+        self.levels, self.rotates, self.device = LEVELS[name], rotates, device
+        self.bits = int(name.removeprefix("int"))
 
     def encode(self, values: Padded, state: State, divisor: int = 1) -> Tensor:
         if not (pieces := _pieces(values)):
@@ -137,11 +67,14 @@ class Kernels(Operations):
             return values.assign(flat)
         self._launch("decode", len(received) // copies, [0, 0], state, received, [copies, *pieces])
 
+    def extents(self, payload: Tensor) -> Tensor:
+        return payload.view(torch.bfloat16)[:, -1:]
+
     def _encode(
         self, blocks: int, divisor: int, state: State, rows: Tensor | None, inputs: list[int]
     ) -> Tensor:
         # A block of 256 values has 32 bytes for each bit of its codes, and 2 for its scale.
-        row_bytes = 32 * state.bits + 2 if isinstance(state, Squares) else self.row_bytes
+        row_bytes = 32 * (state.bits if isinstance(state, Squares) else self.bits) + 2
         payload = torch.empty(blocks, row_bytes, dtype=torch.int8, device=self.device)
         self._launch("encode", blocks, [payload.data_ptr(), divisor], state, rows, inputs)
         return payload
@@ -155,22 +88,61 @@ class Kernels(Operations):
         rows: Tensor | None,
         inputs: list[int],
     ) -> None:
-        """Enqueues a kernel. `inputs` are the fields of Job from `copies` on, or fewer."""
+        """Runs or enqueues a kernel. `inputs` are the fields of Job from `copies` on, or fewer."""
         address, bits = (0, 0) if rows is None else (rows.data_ptr(), rows.shape[1] * 8 // BLOCK)
         residual = [each.data_ptr() for each in state] if isinstance(state, Residual) else [0] * 3
         squares = [0] * 4
         if isinstance(state, Squares):
-            name, kept = f"{name}_normalised", 0 if state.rows is None else state.rows.data_ptr()
+            kept = 0 if state.rows is None else state.rows.data_ptr()
             squares = [kept, state.bits, bits, state.age]
         header = [blocks, self.levels, self.rotates, *squares]
-        job = array.array("q", [*header, *outputs, *residual, address, *inputs]).tobytes()
-        arguments = (ctypes.c_char_p * 1)(job.ljust(JOB_BYTES, b"\0"))
-        stream = ctypes.c_void_p(torch.cuda.current_stream(self.device).cuda_stream)
-        shape = math.ceil(blocks * SIDE / THREADS), 1, 1, THREADS, 1, 1
-        _call("cuLaunchKernel", self.kernels[name], *shape, 0, stream, arguments, None)
+        fields = array.array("q", [*header, *outputs, *residual, address, *inputs])
+        job = fields.tobytes().ljust(JOB_BYTES, b"\0")
+        if self.device == CPU:
+            getattr(library(), f"lockstep_private_{name}")(job)
+        else:
+            kernel = f"{name}_normalised" if isinstance(state, Squares) else name
+            gpu_kernels.launch(self.device, kernel, blocks, job)
 
 
-def _sample_results(operations: Operations, device: torch.device) -> Tensor:
+@contextlib.contextmanager
+def _on_host(state: State) -> Iterator[State]:
+    """Yields a copy of a state in host memory, and then writes its changes back."""
+    if state is None or state.rows is None:
+        yield state
+        return
+    rows = state.rows.cpu()
+    if isinstance(state, Squares):
+        yield state._replace(rows=rows)
+    else:
+        yield Residual(rows, state.source.cpu(), state.target.cpu())
+    state.rows.copy_(rows)
+
+
+class StagedKernels:
+    """A Format for a device without working kernels. It waits for the device, and uses the CPU."""
+
+    def __init__(self, host: Kernels) -> None:
+        self.host, self.extents = host, host.extents
+        self.residual_row_bytes = host.residual_row_bytes
+
+    def encode(self, values: Padded, state: State, divisor: int = 1) -> Tensor:
+        flat = values.flat()
+        with _on_host(state) as own:
+            return self.host.encode(Padded([flat.cpu()], [len(flat)]), own, divisor).to(flat.device)
+
+    def encode_sum(self, rows: Tensor, copies: int, divisor: int, state: State) -> Tensor:
+        with _on_host(state) as own:
+            return self.host.encode_sum(rows.cpu(), copies, divisor, own).to(rows.device)
+
+    def decode(self, received: Tensor, copies: int, values: Padded, state: State = None) -> None:
+        flat = torch.empty(sum(values.sizes), dtype=values.tensors[0].dtype, device=CPU)
+        with _on_host(state) as own:
+            self.host.decode(received.cpu(), copies, Padded([flat], [len(flat)]), own)
+        values.assign(flat.to(received.device))
+
+
+def _sample_results(operations: Format, device: torch.device) -> Tensor:
     """Returns the bytes of all results for a self-test. Its values are small integers, whose sums
     are exact. Both tensors end within a block, so that it also tests the padding."""
     results = []
@@ -185,7 +157,7 @@ def _sample_results(operations: Operations, device: torch.device) -> Tensor:
         results += [each.view(torch.int8).view(-1) for each in (payload, mean, rows, sample)]
     squares = torch.zeros(6, BLOCK, dtype=torch.int16, device=device)
     values = Padded([sample[:300].float(), sample[300:].float()], values.sizes)
-    for bits, age in (FILL_BITS, 0), (2, 20), (4, 21):
+    for bits, age in (16, 0), (2, 20), (4, 21):
         payload = operations.encode(values, Squares(squares, bits, age))
         operations.decode(payload, 1, values, Squares(squares, bits, age))
     results += [each.view(torch.int8).view(-1) for each in (payload, squares, *values.tensors)]
@@ -193,24 +165,25 @@ def _sample_results(operations: Operations, device: torch.device) -> Tensor:
 
 
 @functools.lru_cache(maxsize=None)
-def fastest(name: str, rotates: bool, device: torch.device) -> tuple[Operations, list[str]]:
-    """Returns the kernels if they work here. Otherwise it returns the PyTorch operations, and a
-    note if that is unexpected.
+def format_for(name: str, rotates: bool, device: torch.device) -> tuple[Format, list[str]]:
+    """Returns a compressor's format on this device, and a note if it has to use the CPU instead.
 
     Each rank decides alone, because both have the same payloads and decode them to the same bits.
     """
+    if name in HALVES:
+        return Halves(HALVES[name]), []
+    host = Kernels(name, rotates, CPU)
     if device.type == "cpu":
-        return HostKernels(name, rotates), []
-    operations = Operations(name, rotates)
-    if operations.half or device.type != "cuda" or torch.version.cuda is None:
-        return operations, []
+        return host, []
     try:
+        if device.type != "cuda" or torch.version.cuda is None:
+            raise OSError("they need CUDA")
         with torch.cuda.device(device), torch_private.without_autocast():
-            kernels = Kernels(name, rotates, device)
-            expected = _sample_results(operations, torch.device("cpu")).to(device)
-            if not (_sample_results(kernels, device) == expected).all():
-                raise OSError("the results of the two differ")
+            kernels, expected = Kernels(name, rotates, device), _sample_results(host, CPU)
+            if not (_sample_results(kernels, device) == expected.to(device)).all():
+                raise OSError("their results differ from the CPU's")
     except (OSError, AttributeError) as error:  # the latter if a library lacks a function
-        slower = "PyTorch operations, which are slower than Lockstep's CUDA kernels"
-        return operations, [f"{name} runs as {slower}: {error}"]
+        slower = "which is much slower than Lockstep's GPU kernels"
+        remedy = "compress.name=bf16 stays on the GPU"
+        return StagedKernels(host), [f"{name} is encoded on the CPU, {slower}: {error}; {remedy}"]
     return kernels, []

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from .rotation import BLOCK
+from .encoding import BLOCK
 
 # At four bits, a piece takes 7 ms at 10 Gbit/s, which hides the launches of its kernels.
 PIECE_VALUES = 1 << 24

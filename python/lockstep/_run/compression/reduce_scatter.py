@@ -21,9 +21,8 @@ from ..._base import torch_private_fsdp as private
 from ..distributed.context import Context
 from . import kernels
 from .average import Average
-from .codecs import Tensors, share_size
-from .encoding import BLOCK, Operations, Padded, State
-from .normalised import Squares
+from .codecs import Tensors, send_to_owners, share_size
+from .encoding import BLOCK, Format, Padded, Squares, State
 from .pieces import PIECE_VALUES, SMALL_PIECE_VALUES, pieces_of
 from .ranks import Ranks
 
@@ -31,7 +30,7 @@ SOURCE = "FSDP2's reduce-scatter"
 
 
 def reduce_scatter(
-    operations: Operations,
+    operations: Format,
     state: State,
     ranks: Ranks,
     inputs: list[Tensor],
@@ -48,18 +47,18 @@ def reduce_scatter(
     for each, padded in zip(inputs, sizes):
         columns += each, zeros[:, : padded - each.shape[1]]
     # Encode all rows, and put them in the order of their owners.
-    payload = operations.encode(Padded([torch.cat(columns, 1)], [ranks.size * size]), state)
+    divisor = ranks.size if factor == 1 / ranks.size else 1
+    rows = Padded([torch.cat(columns, 1)], [ranks.size * size])
+    payload = operations.encode(rows, state, divisor)
     if len(ranks.stages) > 1:
-        rows = payload.chunk(ranks.size)
-        payload = torch.cat([rows[owner] for owner in ranks.owners])
-    # Sum within the node, if there is such a stage, and then at the owner.
-    *earlier, last = ranks.stages
-    for stage in earlier:
-        received = ranks.all_to_all(payload, stage)
-        payload = operations.encode_sum(received, len(stage.sources), 1, state)
-    total, received = payload.new_empty(size, dtype=torch.float32), ranks.all_to_all(payload, last)
-    operations.decode(received, len(last.sources), Padded([total], [size]), state)
-    Padded(outputs, sizes).assign(total.mul_(factor))
+        chunks = payload.chunk(ranks.size)
+        payload = torch.cat([chunks[owner] for owner in ranks.owners])
+    # Sum them at the owner.
+    received = send_to_owners(operations, ranks, payload, [state])
+    operations.decode(received, len(ranks.stages[-1].sources), Padded(outputs, sizes), state)
+    if divisor == 1 and factor != 1:
+        for each in outputs:
+            each.mul_(factor)
 
 
 def _reduce_piece(
@@ -73,7 +72,7 @@ def _reduce_piece(
         Padded(outputs, list(map(len, outputs))).assign(shards.mul_(factor))
         return
     rotates = bool(plan.on_device[compressor].get("rotate"))
-    operations, notes = kernels.fastest(compressor, rotates, inputs[0].device)
+    operations, notes = kernels.format_for(compressor, rotates, inputs[0].device)
     for text in notes:
         average.context.note_once(text)
     is_normalised = compressor in plan.normalised

@@ -138,6 +138,11 @@ class Context:
         nodes = self.nodes()
         return len({nodes[each] for each in group_ranks(group)}) > 1
 
+    @staticmethod
+    def link_of(group: Any) -> str:
+        """Returns a name that process groups share if their bytes take the same way."""
+        return f"{torch.distributed.get_backend_config(group)} {list(group_ranks(group))}"
+
     def nodes(self) -> list[str]:
         """Returns the node of each rank, which is a simulated one under debug.link."""
         if not self.options.simulated_link:

@@ -64,6 +64,10 @@ def sum_counts(group: Group, values: list[int], tag: str) -> list[int]:
     return counts.tolist()
 
 
+class OwnTraffic(threading.local):
+    is_sending = False  # this thread makes Lockstep's own transfers
+
+
 class Groups:
     """Owns MPI and every connection that `lockstep run` opens."""
 
@@ -84,7 +88,7 @@ class Groups:
         self.workers: list[Any] = []  # each Worker of backend.py, and each Channel with a thread
         self.entrance = Entrance()
         self.has_messages = False  # the script has used send() or recv()
-        self.own = threading.local()  # has `is_sending` during Lockstep's own transfers
+        self.own = OwnTraffic()
         self.own_loop = False  # the script has had a DistributedOptimizer
         self.failure: LockstepError | None = None  # the first communication error of that backend
 
@@ -113,7 +117,7 @@ class Groups:
         return replaced(self.own, "is_sending", True)
 
     def is_own_traffic(self) -> bool:
-        return hasattr(self.own, "is_sending")
+        return self.own.is_sending
 
     def has_torch_ranks(self) -> bool:
         """Returns whether torch.distributed numbers the ranks as MPI does. A script may renumber

@@ -78,7 +78,8 @@ class Waits:
             return
         for name in *patches.WAITS, patches.BROADCAST_BUFFERS:
             patches.install(name, self._timed)
-        self.entrance.observe(CallObserver(self._time_call, "the waits in collectives"))
+        if self.timeline.stream is not None:
+            self.entrance.observe(CallObserver(self._time_call, "the waits in collectives"))
         if self.gpu.stream is not None:
             self.entrance.observe(CallObserver(self._mark_call, "the position of the GPU"))
         Work.wait = self._timed(Work.wait)  # type: ignore[method-assign]
@@ -116,8 +117,8 @@ class Waits:
         return timeline.switch(WAIT if in_step else OWN_WAIT)
 
     def _time_call(self, call: Call) -> Callable[[], object] | None:
-        """Times a synchronous collective, which NCCL runs on the caller's stream. The others wait
-        in Work.wait()."""
+        """Times a synchronous collective, which NCCL runs on the caller's stream. All others wait
+        in Work.wait(), or in Group.attempt()."""
         outer = None if call.is_async else self._begin_wait(of_gradients=False)
         return None if outer is None else functools.partial(self.timeline.switch, outer)
 

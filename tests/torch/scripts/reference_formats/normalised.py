@@ -8,33 +8,26 @@ from __future__ import annotations
 
 import functools
 import math
-from typing import NamedTuple
 
 import torch
 from torch import Tensor
 
-from ..._base.compression_plan import FILL_STEPS
+from lockstep._run.compression.encoding import Squares
+
 from .rotation import SIDE, random_bits, rotate, rotation
 
 # codes.h explains these constants, under the same names.
-MEMORY_STEPS, FILL_BITS = 50, 16
+FILL_STEPS, MEMORY_STEPS, FILL_BITS = 4, 50, 16
 LEAST_SQUARE, LEAST_EXTENT, NUDGE = 0x2180, 1e-30, 2**-12
 UNIT_SCALE, INFINITE_SCALE, PLAIN_BLOCK = 0x3F80, 0x7F80, -0x8000
 LEVELS_PER_UNIT = {2: 16.4, 4: 48.7, 8: 530.0}  # by bits; optimal for normal values (Max 1960)
 
 
-class Squares(NamedTuple):
-    """The running mean squares of some blocks in one exchange."""
-
-    rows: Tensor | None  # int16, the upper halves of floats; without them, all units are 1
-    bits: int  # of the payload to encode
-    age: int = 0  # the earlier exchanges, up to MEMORY_STEPS
-
-    def units(self, blocks: Tensor) -> Tensor:
-        """Returns the rough root of each mean square, by halving its exponent: unit_of()."""
-        if self.rows is None:
-            return blocks.new_ones(1, blocks.shape[-1])
-        return ((self.rows >> 1) + 0x1FC0).where(self.rows != 0, 0).view(torch.bfloat16).float()
+def _units(squares: Squares, blocks: Tensor) -> Tensor:
+    """Returns the rough root of each mean square, by halving its exponent: unit_of()."""
+    if (rows := squares.rows) is None:
+        return blocks.new_ones(1, blocks.shape[-1])
+    return ((rows >> 1) + 0x1FC0).where(rows != 0, 0).view(torch.bfloat16).float()
 
 
 def _upper_halves(values: Tensor) -> Tensor:
@@ -81,7 +74,7 @@ def _plain(blocks: Tensor, extents: Tensor, is_usable: Tensor, bits: int) -> tup
 
 def _rotated(values: Tensor, extents: Tensor, squares: Squares) -> tuple[Tensor, Tensor, Tensor]:
     """Returns the levels and the scales of shrunk blocks, and whether the units fit them."""
-    units, bits = squares.units(values), squares.bits
+    units, bits = _units(squares, values), squares.bits
     quotients = values / units.where(units > 0, 1)
     of_values, of_units, total = (_total(each * each) for each in (values, units, quotients))
     # Dividing by the units may multiply the squared error of the 256 values by at most 16.
@@ -118,7 +111,7 @@ def decode(payloads: Tensor, copies: int, squares: Squares) -> Tensor:
         codes = (2 * levels + 1 - 2**bits).flatten(2).float()
         rotated = (codes @ rotation(rows.device).T).div_(SIDE).add_(NUDGE).mul_(factors)
         plain = codes.add_(1).div_(2).mul_(factors)
-        blocks = rotated.mul_(squares.units(rotated)).where(scales >= 0, plain)
+        blocks = rotated.mul_(_units(squares, rotated)).where(scales >= 0, plain)
     total: Tensor = functools.reduce(torch.add, blocks.unbind())
     return total.add_(0.0)  # which turns -0 into +0
 
@@ -129,7 +122,7 @@ def update(blocks: Tensor, squares: Squares) -> None:
         return
     values, _, is_usable = _shrunk(blocks)
     old = rows.view(torch.bfloat16).float()
-    # Once the squares are filled, a spike raises one by at most (16 - 1) / MEMORY_STEPS.
+    # A spike raises an old square by at most (16 - 1) / MEMORY_STEPS.
     most = (16 * old).where((rows != 0) & (squares.age >= FILL_STEPS), 1)
     new = values.square().minimum(most)
     new.sub_(old).mul_(1 / min(squares.age + 1, MEMORY_STEPS)).add_(old)

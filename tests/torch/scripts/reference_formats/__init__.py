@@ -1,0 +1,1 @@
+"""The integer formats of scripts in PyTorch operations, as the reference for their kernels."""
