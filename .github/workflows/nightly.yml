@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [aarch64, asan, chaos, conda, containers, cuda, lint, manual, packages, recipes, simgrid, simulated-gpu, site, slurm, tests, torch, tsan, wheel]
+        stage: [aarch64, asan, chaos, conda, containers, cuda, engine, lint, manual, packages, recipes, simgrid, simulated-gpu, site, slurm, tests, torch, tsan, wheel]
     uses: ./.github/workflows/run.yml
     with:
       stage: ${{ matrix.stage }}

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""mutations.py [controller] [audit] [ledger] [sampling]: disables each condition of these parts in
-turn, and fails if the tests still pass without one. Run it in the top directory.
+"""mutations.py [controller] [audit] [ledger] [lanes] [sampling]: disables each condition of these
+parts in turn, and fails if the tests still pass without one. Run it in the top directory.
 
-A condition is the test of a branch, or an operand of `and` or `or`. The first three parts are C++,
+A condition is the test of a branch, or an operand of `and` or `or`. The first four parts are C++,
 and need g++, GoogleTest, fmt and nlohmann/json. `sampling` is the Python side of the audit, and
 needs PyTorch and the build of $LOCKSTEP_PROGRAM.
 """
@@ -49,6 +49,7 @@ CPP_PARTS = {
         "tests/comm/compress/audit*_test.cpp",
         "comm/compress/rules.cpp",
     ),
+    "lanes": CppPart("comm/lanes/*.cpp", "tests/comm/lanes/protocol_test.cpp"),
     "ledger": CppPart("comm/ledger/*.cpp", "tests/comm/ledger_test.cpp"),
 }
 
@@ -93,7 +94,10 @@ def cpp_conditions(part: CppPart) -> Iterator[tuple[str, bool]]:
         def passes(inputs: dict[Path, Path]) -> bool:
             link = [*inputs.values(), "-lgtest", "-lgtest_main", "-lfmt", "-o", program]
             subprocess.run([*command, *link], check=True)
-            test = subprocess.run([program, "--gtest_fail_fast"], capture_output=True)
+            # Members that disagree wait for each other.
+            test = subprocess.run(
+                ["timeout", "60", program, "--gtest_fail_fast"], capture_output=True
+            )
             return test.returncode == 0
 
         yield "", passes(objects)
