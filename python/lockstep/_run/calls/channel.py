@@ -21,7 +21,6 @@ from typing import Any
 import torch
 
 from ..._base.stepping import is_capturing
-from ..._base.torch_private import backend_of
 from ..._base.torch_private_dispatch import begin_profiler_event, group_timeout, is_profiling
 from ..distributed.groups import Groups
 from ..distributed.work import GpuWork, Work
@@ -180,7 +179,8 @@ class Channel:
             ready = torch.cuda.current_stream(call.device).record_event()
         work = self._new_work(call)
         if is_profiling():  # a profile does not see the channel's thread
-            name = f"{backend_of(call.device, self.group)}:{call.collective.replace('-', '_')}"
+            backend = "nccl" if call.device.type == "cuda" else "gloo"
+            name = f"{backend}:{call.collective.replace('-', '_')}"
             end_event = begin_profiler_event(name, call.tensors)
             work.source.add_done_callback(lambda _: end_event())
         with self.changed:
