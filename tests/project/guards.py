@@ -103,7 +103,7 @@ GUARDS = (
         "calls/channel.py",
         "call.is_async and not is_callback",
         "False",
-        DRAWN,
+        "a_pipeline_may",
     ),
     Guard(
         "a callback executes its own call",

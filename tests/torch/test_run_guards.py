@@ -128,10 +128,10 @@ def test_a_group_is_destroyed_only_after_its_deferred_calls(scripts):
         for step in range(8):
             loss().backward()
             time.sleep(step == 7 and rank == 1)
-            work = dist.broadcast(x := torch.full((4096,), step + rank + 0.0), 0, group, True)
+            work = dist.broadcast(x := torch.full((4096,), step * rank + 0.0), 1, group, True)
             if step == 7 and rank == 0:
                 dist.destroy_process_group(group)
-                os._exit(0)
+                assert x[0] == step and work.is_completed()
             work.wait()
             assert x[0] == step
             optimizer.step()
@@ -230,4 +230,23 @@ def test_a_none_gradient_in_some_passes_does_not_end_the_script(scripts):
         """,
     )
     scripts.run("--set=compress.name=int4", ranks=2)
+    assert sent_share(scripts) < 0.15
+
+
+def test_a_pipeline_may_send_between_an_asynchronous_sum_and_its_wait(scripts):
+    scripts.write(
+        START.replace('"gloo")', '"gloo", timeout=datetime.timedelta(seconds=30))'),
+        """
+        for step in range(12):
+            loss().backward()
+            if rank == 0:
+                dist.recv(torch.empty(1), 1)
+            work = dist.all_reduce(weight.grad, async_op=True)
+            if rank == 1:
+                dist.send(torch.ones(1), 0)
+            work.wait()
+            optimizer.step()
+        """,
+    )
+    scripts.run("--cpu-backend=gloo", "--set=compress.name=int4", ranks=2)
     assert sent_share(scripts) < 0.15

@@ -178,13 +178,9 @@ class Channel:
             self._stream_for(call)
             ready = torch.cuda.current_stream(call.device).record_event()
         work = self._new_work(call)
-        if is_profiling():  # a profile does not see the channel's thread
-            backend = "nccl" if call.device.type == "cuda" else "gloo"
-            name = f"{backend}:{call.collective.replace('-', '_')}"
-            end_event = begin_profiler_event(name, call.tensors)
-            work.source.add_done_callback(lambda _: end_event())
+        run = functools.partial(self._run, call, serve, work, ready, self._begin_event(call))
         with self.changed:
-            self.deferred.append(functools.partial(self._run, call, serve, work, ready))
+            self.deferred.append(run)
             self.changed.notify_all()
             if self.thread is None:
                 self.thread = threading.Thread(target=self._serve, name=THREAD_NAME, daemon=True)
@@ -193,6 +189,15 @@ class Channel:
             if patience_s:
                 self.changed.wait_for(lambda: not (self.deferred or self.executor), patience_s)
         return call.result_with(work.lend())
+
+    @staticmethod
+    def _begin_event(call: Call) -> Callable[[], None]:
+        """Shows a deferred call in a running profile, which does not see the channel's thread.
+        Returns what ends that event."""
+        if not is_profiling():
+            return lambda: None
+        backend = "nccl" if call.device.type == "cuda" else "gloo"
+        return begin_profiler_event(f"{backend}:{call.collective.replace('-', '_')}", call.tensors)
 
     def _serve(self) -> None:
         while self._run_next():
@@ -210,7 +215,9 @@ class Channel:
         run()
         return True
 
-    def _run(self, call: Call, serve: Serve | None, work: Work, ready: Any) -> None:
+    def _run(
+        self, call: Call, serve: Serve | None, work: Work, ready: Any, end_event: Callable[[], None]
+    ) -> None:
         """Executes a deferred call. Its turn ends before the callbacks of its future run."""
         failure = None
         try:
@@ -227,6 +234,7 @@ class Channel:
                 self._complete(call, serve, work)
         except Exception as error:
             failure = error
+        end_event()
         self._end_turn()
         if failure is None:
             work.source.set_result(call.outputs)
