@@ -29,11 +29,11 @@ comm::OwnTimes times_in(const nlohmann::json& given) {
   return times;
 }
 
-/// Returns what this process knows of a link. A link without a name is shared with no other exchange.
+/// Returns what this process knows of a link.
 std::shared_ptr<comm::SharedProbes> probes_of(const std::string& link) {
   static std::map<std::string, std::weak_ptr<comm::SharedProbes>> known;  // the GIL guards it
   std::erase_if(known, [](const auto& each) { return each.second.expired(); });
-  std::shared_ptr<comm::SharedProbes> probes = link.empty() ? nullptr : known[link].lock();
+  std::shared_ptr<comm::SharedProbes> probes = known[link].lock();
   if (probes == nullptr) known[link] = probes = std::make_shared<comm::SharedProbes>();
   return probes;
 }
@@ -48,7 +48,7 @@ nlohmann::json to_sum(std::span<float> values) {
 class ScriptChoice {
  public:
   explicit ScriptChoice(const nlohmann::json& asked)
-      : choice_(asked.at("rank"), asked.at("ranks"), asked.at("delay"), probes_of(asked.at("link"))) {}
+      : choice_(asked.at("rank"), asked.at("ranks"), asked.at("delay")) {}
 
   /// Each reply has the call's "result", and the state after it.
   nlohmann::json answer(std::string_view call, const nlohmann::json& asked) {
@@ -74,6 +74,7 @@ class ScriptChoice {
     if (call == "announce")
       return to_sum(choice_.announce(
           {asked.at("level"), asked.at("probe_share"), asked.at("steps"), asked.at("is_steady")}));
+    if (asked.contains("link")) choice_.use_link(probes_of(asked.at("link")));
     if (call == "end_step")
       choice_.end_step({asked.at("is_typical"), asked.at("is_whole"), asked.at("bytes"),
                         asked.value("share", 0.0), asked.value("is_largest", false)});

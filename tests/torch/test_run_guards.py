@@ -250,3 +250,19 @@ def test_a_pipeline_may_send_between_an_asynchronous_sum_and_its_wait(scripts):
     )
     scripts.run("--cpu-backend=gloo", "--set=compress.name=int4", ranks=2)
     assert sent_share(scripts) < 0.15
+
+
+def test_the_sums_of_a_second_optimizer_are_observed(scripts):
+    scripts.write(
+        START,
+        """
+        first = torch.optim.SGD([bias := torch.nn.Parameter(torch.ones(1))], lr=0)
+        for step in range(12):
+            (loss() + bias.sum()).backward()
+            first.step()
+            dist.all_reduce(weight.grad)
+            optimizer.step()
+        """,
+    )
+    scripts.run("--set=compress.name=int4", ranks=2)
+    assert sent_share(scripts) < 0.15 and not scripts.warnings()

@@ -51,6 +51,12 @@ void write_times(const OwnTimes& times, std::span<float> row) {
 
 }  // namespace
 
+void GroupChoice::use_link(std::shared_ptr<SharedProbes> link) {
+  if (link == link_) return;
+  link_ = std::move(link);
+  known_probes_ = 0;
+}
+
 void GroupChoice::end_step(const StepFacts& facts) {
   ended_.push_back({facts, level_});
   ++steps_;
@@ -178,6 +184,7 @@ double GroupChoice::apply() {
   assert(duty() == ChoiceDuty::apply);
   duty_ = ChoiceDuty::none;
   if (is_overruled_) {
+    if (sums_[kNewProbe] > 0) link_->is_probing = false;
     due_ = steps_ + 1;
     return 0;
   }

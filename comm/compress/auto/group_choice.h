@@ -63,8 +63,10 @@ enum class ChoiceDuty {
 class GroupChoice {
  public:
   /// After `delay` steps, an all-reduce has almost always arrived.
-  GroupChoice(int rank, int ranks, int delay, std::shared_ptr<SharedProbes> link)
-      : rank_(rank), ranks_(ranks), delay_(delay), link_(std::move(link)) {}
+  GroupChoice(int rank, int ranks, int delay) : rank_(rank), ranks_(ranks), delay_(delay) {}
+
+  /// Shares the probes of a link with the other exchanges that have it.
+  void use_link(std::shared_ptr<SharedProbes> link);
 
   void end_step(const StepFacts& facts);
   [[nodiscard]] ChoiceDuty duty() const { return waiting_ > 0 ? ChoiceDuty::none : duty_; }
@@ -108,7 +110,7 @@ class GroupChoice {
   [[nodiscard]] AutoDecision decide_with_shared_probes(const std::vector<LevelCost>& levels);
 
   int rank_, ranks_, delay_;
-  std::shared_ptr<SharedProbes> link_;
+  std::shared_ptr<SharedProbes> link_ = std::make_shared<SharedProbes>();
   std::size_t level_ = 0;
   int parts_ = 0;
   bool is_settled_ = false, has_moved_ = false;

@@ -61,7 +61,7 @@ class Choice:
         the model. On its first rank, `announce` gets a sentence on each change, once the new wait
         is known. The levels have `names`, of which the first is "none". Choices that name the same
         `link` share their probes."""
-        self.names = names
+        self.names, self.link = names, link
         self.group, self.probe, self.announce = group, probe, announce
         self.clock = StepClock(is_on=setting == "auto")
         self.name = "none" if self.clock.is_on else setting
@@ -71,7 +71,7 @@ class Choice:
         self.steps, self.duty, self.needs_costs = 0, Duty.NONE, False
         self.finish: Callable[[], None] | None = None  # waits for the all-reduce in flight
         rank, ranks = group.place[:2]
-        self.native = Native("choice", rank=rank, ranks=ranks, delay=group.delay, link=link)
+        self.native = Native("choice", rank=rank, ranks=ranks, delay=group.delay)
         if self.clock.is_on:
             group.prepare_for_thread()
             group.before_close += [self._finish_sum, self.flush]
@@ -94,7 +94,9 @@ class Choice:
             step = self.clock.end_step()
             self.steps += 1
             facts = dict(is_typical=is_typical, is_whole=step.is_whole, bytes=self.clock.bytes)
-            self._ask("end_step", **facts, **step.probe)
+            # A group may have another backend for each type of device.
+            link = {"link": f"{self.clock.device.type} {self.link}"} if self.link else {}
+            self._ask("end_step", **facts, **link, **step.probe)
             while self.duty != Duty.NONE:
                 self._finish_sum()
                 self._do_duty(costs)

@@ -36,11 +36,9 @@ struct Outcome {
 class Rank {
  public:
   Rank(const Job& job, int rank, std::vector<std::vector<float>>& given, std::barrier<>& barrier)
-      : job_(job),
-        rank_(rank),
-        given_(given),
-        barrier_(barrier),
-        choice_(rank, job.ranks, job.delay, rank == 0 ? job.link : std::make_shared<SharedProbes>()) {}
+      : job_(job), rank_(rank), given_(given), barrier_(barrier), choice_(rank, job.ranks, job.delay) {
+    if (rank == 0) choice_.use_link(job.link);
+  }
 
   Outcome run() {
     for (step_ = 1; step_ <= kRunSteps; ++step_) {

@@ -189,7 +189,7 @@ class Sums(Lane):
 
     def notice(self, call: Call) -> Note:
         note = super().notice(call)
-        if self.choice is not None or self.marks.has_gradients:
+        if self.choice is not None or self.marks.passes or self.marks.is_bypassed:
             self.last_step = note.step
         # A deferred call may still switch the lane on, so the key is needed in any case.
         if has_equal_rows(call) and call.is_regular:
@@ -200,7 +200,7 @@ class Sums(Lane):
         """Until its witnesses have seen a pass, only the observation can confirm a new site."""
         key, gradients = self.inspector.key_of(call), {}
         site = self.sites.get(key) if self.is_on else None
-        if self.observed >= BLIND_ROUNDS or (site is not None and not site.is_armed):
+        if self.observed >= BLIND_ROUNDS or site is None or not site.is_armed:
             least = max(self.context.options.compression.min_elements, 1)
             gradients = self.inspector.gradients(call, least) or {}
         if site is not None and site.segments and not self.inspector.confirms(site, call):
@@ -222,7 +222,7 @@ class Sums(Lane):
         site = self.sites.get(finding.key)
         if site is None:
             return NO_SITE
-        is_observed = not site.is_armed and finding.gradients.keys() >= {*site.segments.values()}
+        is_observed = finding.gradients.keys() >= {*site.segments.values()}
         return site.number if site is finding.site or is_observed else NO_SITE
 
     def serve(self, call: Call, note: Note) -> bool:

@@ -1,7 +1,7 @@
 """The compressors that run on the device of the gradients, with the collectives of a process group.
 comm/compress/ has their equations and papers.
 
-None reads a value on the host, so on a GPU they only enqueue work on the current stream.
+On a GPU with working kernels, they only enqueue work on the current stream.
 """
 
 from __future__ import annotations

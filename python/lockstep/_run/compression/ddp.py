@@ -119,7 +119,7 @@ class Hook:
         # By then, DDP has cut its buckets in the order in which the backward pass completes them.
         cut_step = 3 if getattr(self.model(), "static_graph", False) else 2
         # After a resume, `auto` knows its level, and does not wait for that order.
-        may_begin = self.steps >= cut_step or bool(average.plan.levels)
+        may_begin = self.steps >= cut_step or average.plan.name in average.plan.levels[1:]
         is_due = average.exchange is None or self.steps == cut_step
         if may_begin and is_due and self.gradients and average.plan.label:
             average.create(self.buckets)

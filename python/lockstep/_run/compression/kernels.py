@@ -15,7 +15,8 @@ import torch
 from torch import Tensor
 
 from ..._base import torch_private
-from ..._base.library import library
+from ..._base.library import CONFIG, LockstepError, library
+from ..._base.stepping import is_capturing
 from . import gpu_kernels
 from .encoding import BLOCK, HALVES, Format, Halves, Padded, Residual, Squares, State
 
@@ -108,6 +109,12 @@ class Kernels:
 @contextlib.contextmanager
 def _on_host(state: State) -> Iterator[State]:
     """Yields a copy of a state in host memory, and then writes its changes back."""
+    if is_capturing():
+        raise LockstepError(
+            "a CUDA graph cannot capture an exchange that is encoded on the CPU",
+            "use compress.name=bf16, which stays on the GPU",
+            CONFIG,
+        )
     if state is None or state.rows is None:
         yield state
         return
@@ -127,8 +134,8 @@ class StagedKernels:
         self.residual_row_bytes = host.residual_row_bytes
 
     def encode(self, values: Padded, state: State, divisor: int = 1) -> Tensor:
-        flat = values.flat()
         with _on_host(state) as own:
+            flat = values.flat()
             return self.host.encode(Padded([flat.cpu()], [len(flat)]), own, divisor).to(flat.device)
 
     def encode_sum(self, rows: Tensor, copies: int, divisor: int, state: State) -> Tensor:
