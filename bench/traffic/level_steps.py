@@ -20,7 +20,7 @@ from torch import Tensor, nn
 from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook
 
 WIDTH, HEADS, LAYERS, CONTEXT, BATCH, VOCABULARY = 384, 6, 6, 128, 4, 256
-UNTIMED_ROUNDS = 12  # two exact steps, and eight that fill the running RMS
+UNTIMED_ROUNDS = 12  # more than the exact steps and those that fill the running RMS
 
 
 class Named(nn.Module):

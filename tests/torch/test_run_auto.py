@@ -291,5 +291,5 @@ def test_one_delayed_all_reduce_does_not_change_a_probe(monkeypatch, delayed):
 
 def test_own_loop_announces_a_change_in_its_last_steps(scripts):
     scripts.write(OWN_LOOP, TRAIN)
-    scripts.run(*overrides(SLOW), "train.py", 8, ranks=2)  # int4 is still filling its running RMS
+    scripts.run(*overrides(SLOW), "train.py", 8, ranks=2)  # the trial of int4 has not ended
     assert selected(scripts.log) == ["int4"]

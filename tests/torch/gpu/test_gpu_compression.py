@@ -80,7 +80,7 @@ def train(scripts, settings, device, ranks):
 def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
     scripts, settings, model, ranks
 ):
-    fills = settings == INT4 and model == BUCKETS  # eight more steps come first
+    fills = settings == INT4 and model == BUCKETS  # steps in bf16 come first
     scripts.write(START, model, TRAIN.replace("25,", "32,") if fills else TRAIN)
     expected = train(scripts, settings, "cpu", ranks)
     results = train(scripts, settings, "cuda", ranks)
