@@ -206,7 +206,10 @@ std::optional<std::size_t> AutoChoice::winner(const Trial& trial,
 
 /// Ends a block of the trial. Returns a move to the level of the next block or to the winner, if one is due.
 std::optional<AutoDecision> AutoChoice::continue_trial(Trial trial, const std::vector<LevelCost>& levels) {
-  (level_ == trial.tried ? trial.tried_cost_s : trial.earlier_cost_s) = predicted_waits(levels)[level_];
+  double cost_s = predicted_waits(levels)[level_];
+  // As with its steps, a finer level counts with its better block, which ignores a burst of long waits.
+  if (trial.tried < trial.earlier && trial.steps.blocks() == 3) cost_s = std::min(cost_s, trial.tried_cost_s);
+  (level_ == trial.tried ? trial.tried_cost_s : trial.earlier_cost_s) = cost_s;
   trial.steps.add_block(latest_block());
   const std::optional<std::size_t> won = winner(trial, levels);
   const std::size_t next = won.value_or(level_ == trial.tried ? trial.earlier : trial.tried);

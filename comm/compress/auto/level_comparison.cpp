@@ -18,6 +18,7 @@ double quantile(std::vector<double> values, double share) {
 /// Other programs can only lengthen a step, so a block counts with its lower quartile.
 void LevelComparison::add_block(const std::vector<double>& steps_s) {
   blocks_s_.push_back(quantile(steps_s, 0.25));
+  if (blocks() == 2) fastest_tried_s_ = std::ranges::min(steps_s);
   spreads_s_.push_back(quantile(steps_s, 0.75) - blocks_s_.back());
 }
 
@@ -46,9 +47,10 @@ LevelComparison::Verdict LevelComparison::verdict(bool waits_favour_coarser) con
   if (blocks() == 2)
     return winner(gain_s(1)) == tried && waits_favour_coarser == tries_coarser_ ? tried : Verdict::open;
   // A drift cannot make the middle block lose against both of its neighbours. A burst can, so a coarser level
-  // that the waits favour gets a second block.
-  const bool is_favoured = tries_coarser_ && waits_favour_coarser;
+  // that the waits favour gets a second block, and so does a finer one that has had a fast enough step.
   if (blocks() == 3) {
+    const bool had_fast_step = fastest_tried_s_ - std::min(blocks_s_[0], blocks_s_[2]) < needed_s_;
+    const bool is_favoured = tries_coarser_ ? waits_favour_coarser : had_fast_step;
     const bool has_lost = winner(gain_s(1)) == earlier && winner(gain_s(2)) == earlier;
     return has_lost && !is_favoured ? earlier : Verdict::open;
   }

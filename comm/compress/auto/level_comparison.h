@@ -30,6 +30,7 @@ class LevelComparison {
   bool tries_coarser_;
   double needed_s_;
   std::vector<double> blocks_s_, spreads_s_;  ///< each block's typical step, and how its steps vary
+  double fastest_tried_s_ = 0;                ///< in the second block
 };
 
 }  // namespace lockstep::comm
