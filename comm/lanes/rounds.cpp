@@ -14,10 +14,12 @@ constexpr std::int64_t kAttemptGapDivisor = 64;
 }  // namespace
 
 void Rounds::count(std::int64_t step) {
-  if (period_ > 0) return;
-  if (latest_.empty() || latest_.back().step != step) latest_.push_back({.step = step});
-  if (std::ssize(latest_) > kRecurringSteps) latest_.pop_front();
-  ++latest_.back().calls;
+  if (steps_ == 0 || step != step_) {
+    ++steps_;
+    step_ = step;
+    last_calls_ = std::exchange(current_calls_, 0);
+  }
+  ++current_calls_;
 }
 
 RoundDuty Rounds::duty(std::int64_t call) {
@@ -29,10 +31,8 @@ RoundDuty Rounds::duty(std::int64_t call) {
 }
 
 Recurrence Rounds::own() const {
-  if (latest_.size() < 2) return {};
-  return {.recurs = std::ssize(latest_) < kRecurringSteps ? 0 : 1,
-          .last_calls = latest_[latest_.size() - 2].calls,
-          .current_calls = latest_.back().calls};
+  return {
+      .recurs = steps_ < kRecurringSteps ? 0 : 1, .last_calls = last_calls_, .current_calls = current_calls_};
 }
 
 /// The rounds begin with the first call of a step. No call is then in flight at their ends. The first attempt

@@ -5,7 +5,6 @@
 #pragma once
 
 #include <cstdint>
-#include <deque>
 
 namespace lockstep::comm {
 
@@ -48,11 +47,9 @@ class Rounds {
   static constexpr std::int64_t kTimedRounds = 12, kSkippedRounds = 400;
 
  private:
-  struct StepCalls {
-    std::int64_t step = 0, calls = 0;
-  };
-  std::deque<StepCalls> latest_;  ///< until there are rounds
-  std::int64_t period_ = 0;       ///< the calls of a round, or 0
+  std::int64_t steps_ = 0, step_ = 0;  ///< how many have had calls, and the latest
+  std::int64_t last_calls_ = 0, current_calls_ = 0;
+  std::int64_t period_ = 0;  ///< the calls of a round, or 0
   std::int64_t due_ = kRecurringSteps, first_awake_ = 0, idle_rounds_ = 0;
   bool has_aimed_ = false;  ///< an attempt has been placed at the expected beginning of a step
 };

@@ -96,6 +96,18 @@ TEST(Rounds, AMemberWithoutStepsKeepsTheLaneFromBeginning) {
   EXPECT_TRUE(starts[0].empty() && starts[1].empty());
 }
 
+TEST(Rounds, AttemptsStayRareInASecondStepThatNeverEnds) {
+  Rounds rounds;
+  int attempts = 0;
+  for (std::int64_t call = 1; call <= 5000; ++call) {
+    rounds.count(call < 3 ? 0 : 1);
+    if (rounds.duty(call) != RoundDuty::attempt) continue;
+    ++attempts;
+    rounds.attempt(call, rounds.own(), 1);
+  }
+  EXPECT_LT(attempts, 100);
+}
+
 TEST(Rounds, AnIdleLaneSkipsMostRoundsAndWakesAgain) {
   const auto starts = round_starts(2, 500, true, [](int, std::int64_t call) { return call; })[0];
   ASSERT_EQ(std::ssize(starts), 2 * Rounds::kTimedRounds);
@@ -113,6 +125,12 @@ TEST(SiteOrder, EachShapeRepeatsItsOwnSitesAlsoAfterAnIncompleteRepetition) {
   }
   EXPECT_EQ(order.expected(2), kNoSite);
   EXPECT_EQ(SiteOrder().advance(0, {}, 2), kNoSite);
+}
+
+TEST(SiteOrder, OnlyAnUnexpectedSiteIsADoubt) {
+  const SiteOrder order(kCalls);
+  EXPECT_EQ(order.ballot(0, 0).doubts, 0);
+  EXPECT_EQ(order.ballot(0, 1).doubts, 1);
 }
 
 TEST(SiteOrder, OnlyAUnanimousDoubtChangesTheSite) {
