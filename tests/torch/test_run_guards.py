@@ -266,3 +266,13 @@ def test_the_sums_of_a_second_optimizer_are_observed(scripts):
     )
     scripts.run("--set=compress.name=int4", ranks=2)
     assert sent_share(scripts) < 0.15 and not scripts.warnings()
+
+
+@pytest.mark.parametrize("compressor", ["none", "int8"])
+def test_a_synchronous_sum_on_a_slow_link_is_communication(scripts, compressor):
+    steps = (
+        "for step in range(14): loss().backward(); dist.all_reduce(weight.grad); optimizer.step()"
+    )
+    scripts.write(START, steps)
+    scripts.run("--set=debug.link=1Mbit,50us", f"--set=compress.name={compressor}", ranks=2)
+    assert scripts.read("summary.json")["verdict"]["cause"] == "communication"

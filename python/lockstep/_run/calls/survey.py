@@ -94,8 +94,9 @@ class Survey:
         with_gradients = {key.line for key, found in self.found.items() if found}
         self.context.ledger.not_gradients |= sizes.keys() - with_gradients
         for line, size in sizes.most_common(1):
+            calls = "some calls of the" if line in with_gradients else "the"
             text = (
-                f"the {self.collective} in {line}, whose values Lockstep cannot trace to the "
+                f"{calls} {self.collective} in {line}, whose values Lockstep cannot trace to the "
                 "gradients of parameters. If they are gradients, "
                 f"--set collectives.gradients={line}"
             )

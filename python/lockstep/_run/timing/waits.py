@@ -25,9 +25,11 @@ from ..._base.relaxed.barrier import OptionalBarrier
 from .. import patches
 from ..calls.call import MESSAGES, Call
 from ..calls.callers import direct_caller
+from ..calls.channel import Channel
 from ..calls.entry import CallObserver, Entrance
 from ..distributed import ddp
 from ..distributed.work import GpuWork, Work
+from ..distributed.worker import Worker
 from ..supervision.gpu_position import GpuPosition
 from .timeline import BACKWARD, FORWARD, GARBAGE, OPTIMIZER, OWN_WAIT, WAIT, Timeline, failsafe
 
@@ -80,6 +82,9 @@ class Waits:
             patches.install(name, self._timed)
         if self.timeline.stream is not None:
             self.entrance.observe(CallObserver(self._time_call, "the waits in collectives"))
+        else:  # Gloo's calls wait only in Work.wait(), and are spared the observer's cost
+            Worker.submit = self._timed(Worker.submit)  # type: ignore[method-assign]
+            Channel.execute = self._timed(Channel.execute)  # type: ignore[method-assign]
         if self.gpu.stream is not None:
             self.entrance.observe(CallObserver(self._mark_call, "the position of the GPU"))
         Work.wait = self._timed(Work.wait)  # type: ignore[method-assign]
@@ -117,8 +122,8 @@ class Waits:
         return timeline.switch(WAIT if in_step else OWN_WAIT)
 
     def _time_call(self, call: Call) -> Callable[[], object] | None:
-        """Times a synchronous collective, which NCCL runs on the caller's stream. All others wait
-        in Work.wait(), or in Group.attempt()."""
+        """Times a synchronous collective, which NCCL runs on the caller's stream. The others wait
+        in Work.wait()."""
         outer = None if call.is_async else self._begin_wait(of_gradients=False)
         return None if outer is None else functools.partial(self.timeline.switch, outer)
 
