@@ -26,9 +26,10 @@ constexpr double kSlowStartFactor = 4;
 constexpr double kShortestProbe_s = 0.004, kProbeShare = 0.01;
 /// A part of the exchange takes up to three rounds, so it should last several times as long.
 constexpr double kLatenciesPerPart = 8, kMostParts = 1 << 20;
-/// A probe that transfers for under a quarter of the intended time is repeated with more values. The growth
-/// is limited, because it is extrapolated from that unreliable time.
-constexpr double kShortProbeShare = 0.25, kMostProbeGrowth = 4;
+/// A probe that transfers for under this share of the intended time is repeated with more values, because a
+/// token bucket may have let much of it pass at once. The growth is limited, because it is extrapolated from
+/// that unreliable time.
+constexpr double kShortProbeShare = 0.7, kMostProbeGrowth = 4;
 constexpr double kEpsilon = 1e-9;  ///< keeps divisors positive
 
 /// Returns the median of value() over the `last` steps.

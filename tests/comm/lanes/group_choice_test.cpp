@@ -136,7 +136,7 @@ TEST(GroupChoice, AllRanksMoveAfterTheSecondStepOnASlowLink) {
 TEST(GroupChoice, ASecondExchangeOnALinkMovesAtOnceWithTheProbeOfTheFirst) {
   const auto link = std::make_shared<SharedProbes>();
   EXPECT_EQ(run_job({.link = link}).first_probe_step, 1);
-  const Outcome second = run_job({.transfer_s = 3, .link = link});
+  const Outcome second = run_job({.transfer_s = 0.5, .link = link});
   EXPECT_EQ(second.levels[0], 2U);
   EXPECT_GT(second.first_probe_step, 20);
 }
