@@ -178,7 +178,7 @@ class Hangs(Observer):
             stack = [awaited] if awaited else [*stack, (id(frame), frame.f_lasti)]
         return stack
 
-    def _stack(self) -> traceback.StackSummary:
+    def _quoted_stack(self) -> traceback.StackSummary:
         return traceback.StackSummary.from_list(
             [
                 (frame.f_code.co_filename, line, frame.f_code.co_name, running_statement(frame))
@@ -188,7 +188,7 @@ class Hangs(Observer):
 
     def _locate(self) -> Position:
         """Returns this rank's answer to an inquiry, and stores its stack in the run directory."""
-        stack = self.failed_at or self._stack()
+        stack = self.failed_at or self._quoted_stack()
         counts = {name: count.collectives for name, count in self.groups.counts().items()}
         gpu = self.gpu.read()
         counts.update(
