@@ -110,7 +110,8 @@ std::optional<std::size_t> GroupChoice::digest() {
 void GroupChoice::add_times(const EndedStep& step, std::size_t index) {
   if (!choice_) return;
   std::span<const float> waits_least = row(0, index);
-  LinkProbe probe{kLacking, kLacking, kLacking, step.facts.probe_share, step.facts.is_largest_probe, ranks_};
+  const double never_s = std::numeric_limits<double>::infinity();
+  LinkProbe probe{never_s, never_s, never_s, step.facts.probe_share, step.facts.is_largest_probe, ranks_};
   for (int rank = 0; rank < ranks_; ++rank) {
     const std::span<const float> times = row(rank, index);
     if (times[kWaitTime] < waits_least[kWaitTime]) waits_least = times;
