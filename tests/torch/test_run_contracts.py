@@ -8,6 +8,7 @@ import torch
 from scripted import DDP_SCRIPT, SCRIPTS
 
 pytestmark = pytest.mark.skipif(torch.__version__ < "2.9", reason="Lockstep serves no call")
+needs_slow_link = pytest.mark.skipif(torch.__version__ < "2.16", reason="needs Lockstep's backend")
 LINK = "--set=debug.link=100Gbit,1us"  # each rank is a node
 SERVING = LINK, "--set=compress.name=int4", "--set=collectives.lossless=true"
 START = """
@@ -58,6 +59,7 @@ def test_drawn_programs_end_with_torchruns_values(scripts, ranks, backend, first
     assert compare_programs(scripts, ranks, first, count, *settings) > 5 * count
 
 
+@needs_slow_link
 def test_tensor_parallel_replicas_stay_equal_although_only_one_group_is_slow(scripts):
     scripts.write(
         """

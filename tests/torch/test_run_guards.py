@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from test_run_contracts import LINK, START, sent_share
+from test_run_contracts import LINK, START, needs_slow_link, sent_share
 
 pytestmark = pytest.mark.skipif(torch.__version__ < "2.9", reason="Lockstep serves no call")
 LOSSLESS = LINK, "--set=collectives.lossless=true"
@@ -268,6 +268,7 @@ def test_the_sums_of_a_second_optimizer_are_observed(scripts):
     assert sent_share(scripts) < 0.15 and not scripts.warnings()
 
 
+@needs_slow_link
 @pytest.mark.parametrize("compressor", ["none", "int8"])
 def test_a_synchronous_sum_on_a_slow_link_is_communication(scripts, compressor):
     steps = (
