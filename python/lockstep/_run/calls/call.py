@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, TypeVar, Union
+from typing import Any, Union
 
 import torch
 import torch.distributed as dist
@@ -37,18 +38,6 @@ COLLECTIVES = {
 }
 SUM, AVG = int(dist.ReduceOp.SUM), int(dist.ReduceOp.AVG)  # type: ignore[call-overload]
 Whole = Union[Tensor, Sequence[Tensor]]  # a tensor, or a list with its part of each rank
-T = TypeVar("T")
-
-
-class cached(Generic[T]):  # noqa: N801
-    """Like functools.cached_property, which takes a lock before Python 3.12."""
-
-    def __init__(self, compute: Callable[[Any], T]) -> None:
-        self.compute = compute
-
-    def __get__(self, instance: Any, owner: object = None) -> T:
-        value = vars(instance)[self.compute.__name__] = self.compute(instance)
-        return value
 
 
 def tensors_in(argument: Any) -> list[Tensor]:
@@ -108,20 +97,20 @@ class Call:
         position = self.signature.positions.get(name, len(self.arguments))
         return self.arguments[position] if position < len(self.arguments) else default
 
-    @cached
+    @functools.cached_property
     def group(self) -> Any:
         return dist.ProcessGroup.unbox(self.arguments[self.signature.group])
 
-    @cached
+    @functools.cached_property
     def wholes(self) -> Sequence[Whole]:
         wholes = _without_subclasses(self.arguments[self.signature.whole])
         return wholes if isinstance(wholes, list) else [wholes]
 
-    @cached
+    @functools.cached_property
     def parts(self) -> Sequence[Tensor]:
         return tensors_in(_without_subclasses(self.arguments[self.signature.part]))
 
-    @cached
+    @functools.cached_property
     def tensors(self) -> list[Tensor]:
         return tensors_in(self.wholes)
 
@@ -146,7 +135,7 @@ class Call:
     def device(self) -> torch.device:
         return (self.tensors or self.parts)[0].device
 
-    @cached
+    @functools.cached_property
     def reduction(self) -> int | None:
         """Returns a value of ReduceOp, or None if the call has none, or PyTorch does not tell."""
         read = getattr(self._argument("reduce_op", None), "op", None)

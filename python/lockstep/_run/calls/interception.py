@@ -131,8 +131,7 @@ class Interception(Observer):
     def _serve(self, call: Call) -> Any:
         """Collective. Returns the result of the call's operator."""
         if self.groups.is_own_traffic():
-            channel = None if call.collective in MESSAGES else self.channels.get(call.group)
-            if channel is not None:
+            if (channel := self._channel_of(call)) is not None:
                 channel.drain()
             return call.backend()
         is_large = call.collective in SERVED and call.dense_bytes > lanes.SMALL_BYTES
@@ -141,15 +140,21 @@ class Interception(Observer):
         if self.passes.trace is not None:
             self.passes.trace.note_call(call)
         if lane is None or note is None:
-            return self._pass_on(call) if self.channels else call.backend()
+            return self._pass_on(call)
         self.in_flight.add(lane)
         patience_s = PATIENCE_S if isinstance(lane, Sums) and call.device.type == "cuda" else 0
         serve = functools.partial(lane.run, call, note)
         return lane.channel.execute(call, serve, lane.blocks(call, note), patience_s, lane.waiting)
 
+    def _channel_of(self, call: Call) -> Channel | None:
+        """Returns the channel that orders a call, if any. Finding the call's group takes time."""
+        if not self.channels or call.collective in MESSAGES:
+            return None
+        return self.channels.get(call.group)
+
     def _pass_on(self, call: Call) -> Any:
         """Lets the backend execute a call, in its order among those of the group's lanes."""
-        channel = None if call.collective in MESSAGES else self.channels.get(call.group)
+        channel = self._channel_of(call)
         if channel is None or channel.is_transparent:
             return call.backend()
         return channel.execute(call, None, blocks=False, patience_s=0)
