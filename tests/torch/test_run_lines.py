@@ -1,6 +1,8 @@
 """The verdict names the user's slow line and costly settings. Slow lines sleep, ever longer if the
 machine is busy."""
 
+import sys
+
 import pytest
 from conftest import with_growing_margin
 from scripted import DDP_SCRIPT, require_step_within
@@ -231,3 +233,20 @@ def test_the_work_of_lockstep_after_an_update_is_no_line_of_the_script(scripts):
     source = (scripts.path / "train.py").read_text().splitlines()
     named = [source[each["line"] - 1].strip() for each in lines]
     assert "time.sleep(0.06)" in named and "optimizer.step()" not in named
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="Python knows no columns")
+def test_a_hang_report_quotes_only_the_running_statement(scripts):
+    scripts.write(
+        """
+        import sys
+        from lockstep._base.messages import running_statement
+        def quote(*_): return running_statement(sys._getframe(1))
+        first = "é;"; second = quote(); third = 3
+        assert second == "second = quote()", second
+        whole = [quote(";"),
+                 2]
+        assert whole[0] == 'whole = [quote(";"),', whole
+        """
+    )
+    scripts.run()
