@@ -79,7 +79,9 @@ RoundResult Replicator::round(const RoundRequest& request) {
   const double began_s = thread_cpu_s();
   result_.warning.clear();
   comm::Control& keepers = keeper_.keepers();
-  if (keepers.any(request.has_news || is_pending_)) {
+  // A save's files may be recorded a round before the first disk takes it for a checkpoint.
+  const bool has_new_series = std::exchange(series_, request.series) != request.series;
+  if (keepers.any(request.has_news || has_new_series || is_pending_)) {
     const std::optional<Seed> own = latest_of(request);
     const std::string seed = keepers.broadcast(own ? nlohmann::json(*own).dump() : "");
     keeper_.exchange();
@@ -131,6 +133,7 @@ void Replicator::protect(const Seed& seed) {
     return;
   is_pending_ = false;
   result_.step = manifest.anchor->file.moment.step;
+  result_.earliest_step = manifest.anchor->file.moment.first;
   result_.name = seed.name;
   exposed_ = !keeps_own_ && has_several_writers(manifest) ? std::optional(seed) : std::nullopt;
   remove_older(manifest);

@@ -24,12 +24,15 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(RoundRequest, has_news, listing_
 
 struct RoundResult {
   std::int64_t step = kNoStep;  ///< of the latest save that would survive the loss of any disk
-  std::string name = {};        ///< of that save; empty if there is none
-  bool is_settled = false;      ///< no finished save waits for its replicas
-  double pause_s = 0;           ///< before the next round may begin
+  /// The times of files are too coarse to tell very short steps apart, so it may be as early as this.
+  std::int64_t earliest_step = kNoStep;
+  std::string name = {};    ///< of that save; empty if there is none
+  bool is_settled = false;  ///< no finished save waits for its replicas
+  double pause_s = 0;       ///< before the next round may begin
   std::string warning = {};
 };
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(RoundResult, step, name, is_settled, pause_s, warning)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(RoundResult, step, earliest_step, name, is_settled, pause_s,
+                                                warning)
 
 class Replicator {
  public:
@@ -62,6 +65,7 @@ class Replicator {
   double spent_s_ = 0;
   double bytes_per_s_ = 1;  ///< the highest that has been seen
   bool is_pending_ = true;  ///< the last round has left something to do
+  std::string series_;      ///< of the last round
   bool has_reported_delay_ = false;
   /// The script destroys a save before the next is replicated, so each disk also keeps a copy of its own
   /// part.

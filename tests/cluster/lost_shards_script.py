@@ -57,6 +57,9 @@ while end in ("kill", "slow"):
     train()
     time.sleep(0.02)
     with contextlib.suppress(FileNotFoundError):
-        if rank == 0 and json.loads(Path("run/status.json").read_text())["replicated"]["step"] == 5:
+        status = json.loads(Path("run/status.json").read_text()) if rank == 0 else None
+        replicated = status["replicated"]["step"] if status else -1
+        if replicated > 0:
+            assert replicated == 5, f"the replica of step 5 is reported as step {replicated}"
             os.kill(os.getpid(), signal.SIGKILL)
 dist.destroy_process_group()

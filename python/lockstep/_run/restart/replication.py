@@ -11,6 +11,7 @@ from pathlib import Path
 from ..._base.library import CHECKPOINT, COMMUNICATION
 from ..._base.messages import as_error
 from .layout import Candidate, shown
+from .record import Record
 from .saves import Saves
 from .store import StepClock
 from .survey import Json, Survey
@@ -23,11 +24,16 @@ class Replication:
     """All ranks keep their step clocks, and the keepers of separate disks also make rounds."""
 
     def __init__(
-        self, survey: Survey, saves: Saves, store: str, newest: Callable[[], Candidate | None]
+        self,
+        survey: Survey,
+        saves: Saves,
+        store: str,
+        newest: Callable[[], Candidate | None],
+        record: Record,
     ) -> None:
         """Collective. `store` is the path of this disk's, if it has one. On rank 0, `newest`
-        returns a member of the series to replicate."""
-        self.survey, self.saves, self.newest = survey, saves, newest
+        returns a member of the series to replicate, and `record` gains each new save."""
+        self.survey, self.saves, self.newest, self.record = survey, saves, newest, record
         self.clock = StepClock(Path(store), survey.launch, survey.disks.rank) if store else None
         self.tick()
         self.makes_rounds = survey.disks.are_separate and survey.opened is not None
@@ -103,6 +109,15 @@ class Replication:
             self.warn(f"warning: {result['warning']}, so a lost host may take its saves with it")
         if result["name"]:
             path = shown(survey.path_of(result["name"])).encode(errors="replace").decode()
-            self.status = dict(step=max(result["step"], self.saves.first_step), path=path)
+            self.status = dict(
+                step=self._step_within(result["earliest_step"], result["step"]), path=path
+            )
         else:
             self.status = dict(step=-1)
+
+    def _step_within(self, earliest: int, latest: int) -> int:
+        """Returns the step of a save whose files' times allow this range: the last one after which
+        the script was seen to save, or else the end of the range."""
+        seen = (each.training_step for each in list(self.record.saves))
+        step = max((each for each in seen if earliest <= each <= latest), default=latest)
+        return max(step, self.saves.first_step)

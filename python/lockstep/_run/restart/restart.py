@@ -66,7 +66,7 @@ class Restart(Observer):
         self.command = options.command + self.added
         if options.checkpoints and Path(offers.store).is_relative_to(self.place.base.resolve()):
             hide_stores()
-        self.replication = Replication(self.survey, self.saves, offers.store, self._newest)
+        self.replication = Replication(self.survey, self.saves, offers.store, self._newest, record)
         if directory.rank == 0:
             finder = Finder(self.place, record, is_named=bool(options.checkpoints))
             self.recorder = Recorder(finder, self.saves, Path(directory.path))
