@@ -125,7 +125,8 @@ install(DIRECTORY "${PROJECT_SOURCE_DIR}/python" "${PROJECT_SOURCE_DIR}/examples
 
 # The sources that python/lockstep/_run/compression/gpu_kernels.py compiles with NVRTC, also in a build without CUDA.
 foreach(source core/inline.h comm/compress/codes.h comm/compress/cuda/nvrtc_prelude.h comm/compress/cuda/rotation.cuh
-               comm/compress/cuda/normalised.cuh comm/compress/cuda/script_kernels.cuh comm/compress/script_job.h)
+               comm/compress/cuda/normalised.cuh comm/compress/cuda/script_kernels.cuh comm/compress/script_job.h
+               comm/copies/difference_format.h comm/copies/difference_kernels.cuh comm/copies/piece_job.h)
   cmake_path(GET source PARENT_PATH directory)
   install(FILES "${PROJECT_SOURCE_DIR}/${source}" DESTINATION share/lockstep/kernels/${directory})
 endforeach()

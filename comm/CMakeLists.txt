@@ -28,6 +28,13 @@ lockstep_library(
           compress/auto/auto_choice.cpp compress/auto/level_comparison.cpp
           compress/auto/group_choice.cpp
           compress/auto/job_choice.cpp
+          copies/capacities.cpp
+          copies/copies.cpp
+          copies/courier.cpp
+          copies/gpu_processor.cpp
+          copies/host_processor.cpp
+          copies/shelf.cpp
+          copies/slot_choice.cpp
           lanes/rounds.cpp
           lanes/site_order.cpp
           failure/lifeline.cpp
@@ -123,13 +130,13 @@ lockstep_library(
       compress/cpu/host_codec.cpp
       compress/cpu/int_blocks.cpp
       compress/cpu/low_rank.cpp
-      compress/cpu/differences.cpp
       compress/cpu/normalised_blocks.cpp
       compress/cpu/script_kernels.cpp
       compress/cpu/select.cpp
       compress/cpu/sign_blocks.cpp
       compress/cpu/tiled_two_shot.cpp
       compress/cpu/tiles.cpp
+      copies/host_codec.cpp
       forecast/dragonfly.cpp
       forecast/fat_tree.cpp
       forecast/planned_allreduce.cpp

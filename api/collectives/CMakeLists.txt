@@ -8,6 +8,7 @@ lockstep_sources(
           script_audit.cpp
           script_choice.cpp
           script_codecs.cpp
+          script_copies.cpp
           script_lanes.cpp
           script_ledger.cpp
           script_settings.cpp

@@ -15,7 +15,7 @@ add_subdirectory(runtime)
 add_library(simulated_libraries SHARED libraries/collectives.cpp libraries/communicator.cpp libraries/device_files.cpp
                                        libraries/fabric.cpp libraries/kernels.cpp libraries/math.cpp libraries/nvml.cpp)
 set_target_properties(simulated_libraries PROPERTIES UNITY_BUILD ON)
-add_library(script_kernels OBJECT libraries/script_kernels.cpp ../emulated_gpu/block.cpp)
+add_library(script_kernels OBJECT libraries/difference_kernels.cpp libraries/script_kernels.cpp ../emulated_gpu/block.cpp)
 set_target_properties(script_kernels PROPERTIES POSITION_INDEPENDENT_CODE ON)
 target_compile_options(script_kernels PRIVATE -Wno-unknown-pragmas -ffp-contract=off -fno-strict-aliasing)
 target_link_libraries(script_kernels PRIVATE simulated_cuda)

@@ -6,12 +6,12 @@ from test_run_contracts import LINK, START, needs_slow_link, sent_share
 
 pytestmark = pytest.mark.skipif(torch.__version__ < "2.9", reason="Lockstep serves no call")
 LOSSLESS = LINK, "--set=collectives.lossless=true"
-# The lane of the gathers, once it has begun.
+# The copies of the lane of the gathers, once it is on.
 COPIES = """
-def copies():
+def slot_sizes():
     from lockstep._run.calls.gathers import Gathers
     [lane] = (each for each in __import__("gc").get_objects() if type(each) is Gathers)
-    return lane.copies
+    return [size for size, *_ in lane.delivery.copies.usage().slots]
 """
 
 
@@ -145,15 +145,15 @@ def test_copies_stay_within_half_of_the_free_memory(scripts):
         START,
         COPIES,
         """
-        from lockstep._run.calls import gathers
-        gathers.call_private = lambda _, limit, ranks, free: setattr(free._obj, "value", 1 << 20)
+        from lockstep._run.calls import budget
+        budget.call_private = lambda _, limit, ranks, free: setattr(free._obj, "value", 1 << 20)
         frozen = torch.randn(12, 8192)
         for step in range(8):
             loss().backward()
             for each in frozen:
                 dist.broadcast(each, 0)
             optimizer.step()
-        held = [each.data.nbytes for each in (*copies().own.values(), *copies().kept.values())]
+        held = slot_sizes()
         assert 0 < sum(held) <= 1 << 18, held
         """,
     )
@@ -169,8 +169,32 @@ def test_a_copy_that_is_long_unused_is_dropped(scripts):
             loss().backward()
             dist.broadcast(torch.ones(4096 if step < 8 else 8192), 0)
             optimizer.step()
-        held = [each.data.nbytes for each in (*copies().own.values(), *copies().kept.values())]
+        held = slot_sizes()
         assert held == [4 * 8192], held
+        """,
+    )
+    scripts.run(*LOSSLESS, ranks=2)
+
+
+def test_only_weights_get_a_copy(scripts):
+    """The activations are gathered twice in a step, and so is the checkpoint."""
+    scripts.write(
+        START,
+        COPIES,
+        """
+        def gather(own):
+            dist.all_gather_into_tensor(own.new_empty(2 * own.numel()), own.view(-1))
+        weights = torch.randn(4096)
+        for step in range(30):
+            gather(weights.add_(1e-4))
+            gather(activations := torch.randn(8192))
+            loss().backward()
+            gather(activations)
+            optimizer.step()
+            for _ in range(2 if step % 12 == 5 else 0):
+                gather(weights.repeat(3))
+                gather(torch.randn(16384))
+        assert slot_sizes() == [4 * 4096] * 2, slot_sizes()
         """,
     )
     scripts.run(*LOSSLESS, ranks=2)

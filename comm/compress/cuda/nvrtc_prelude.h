@@ -1,14 +1,16 @@
 // NVRTC has neither the standard library nor the headers of the CUDA Toolkit. This file replaces them, as far
-// as script_kernels.cuh and its includes use them.
+// as the kernels of scripts use them.
 #pragma once
 
 namespace std {
 
 using int8_t = signed char;
+using uint8_t = unsigned char;
 using uint16_t = unsigned short;
 using int32_t = int;
 using uint32_t = unsigned;
 using int64_t = long long;
+using uint64_t = unsigned long long;
 
 template <class To, class From>
 constexpr To bit_cast(From from) {

@@ -4,7 +4,7 @@ lockstep_test(
           compress_bitmap_test.cpp compress_conformance_test.cpp compress_lab.cpp compress_laws_test.cpp compress_math_test.cpp
           compress_momentum_test.cpp compress_select_test.cpp normalised_test.cpp planned_dense_test.cpp
   SOURCES audit_limits_test.cpp audit_sample_test.cpp auto_choice_rules_test.cpp auto_choice_test.cpp
-          compress_codec_test.cpp compress_released_test.cpp differences_test.cpp message_codec_test.cpp
+          compress_codec_test.cpp compress_released_test.cpp message_codec_test.cpp
   LINKS lockstep::comm lockstep_test_compress)
 
 # The example of the manual.

@@ -7,6 +7,7 @@
 #include <dlfcn.h>
 
 #include <array>
+#include <bit>
 #include <chrono>
 #include <cstring>
 #include <filesystem>
@@ -169,6 +170,38 @@ CUresult cuThreadExchangeStreamCaptureMode(CUstreamCaptureMode* mode) {
 }
 CUresult cuStreamQuery(CUstream stream) { return static_cast<CUresult>(cudaStreamQuery(stream)); }
 CUresult cuEventQuery(CUevent event) { return static_cast<CUresult>(cudaEventQuery(event)); }
+CUresult cuEventCreate(CUevent* event, unsigned flags) {
+  return static_cast<CUresult>(cudaEventCreateWithFlags(event, flags));
+}
+CUresult cuEventRecord(CUevent event, CUstream stream) {
+  return static_cast<CUresult>(cudaEventRecord(event, stream));
+}
+CUresult cuEventSynchronize(CUevent event) { return static_cast<CUresult>(cudaEventSynchronize(event)); }
+CUresult cuEventDestroy(CUevent event) { return static_cast<CUresult>(cudaEventDestroy(event)); }
+CUresult cuLaunchHostFunc(CUstream stream, CUhostFn function, void* data) {
+  return static_cast<CUresult>(cudaLaunchHostFunc(stream, function, data));
+}
+/// Unlike the runtime's function, it leaves no error for cudaGetLastError().
+CUresult cuMemAlloc(CUdeviceptr* address, std::size_t bytes) {
+  const cudaError_t status = cudaMalloc(reinterpret_cast<void**>(address), bytes);
+  return static_cast<CUresult>(status == cudaSuccess ? status : cudaGetLastError());
+}
+CUresult cuMemFree(CUdeviceptr address) {
+  return static_cast<CUresult>(cudaFree(std::bit_cast<void*>(address)));
+}
+CUresult cuMemHostAlloc(void** address, std::size_t bytes, unsigned flags) {
+  return static_cast<CUresult>(cudaHostAlloc(address, bytes, flags));
+}
+CUresult cuMemFreeHost(void* address) { return static_cast<CUresult>(cudaFreeHost(address)); }
+/// Without values, no kernel has written the source, so the host reads zeros.
+CUresult cuMemcpyAsync(CUdeviceptr to, CUdeviceptr from, std::size_t bytes, CUstream stream) {
+  if (hardware.values == 0) {
+    enqueue(stream, [=] { std::memset(std::bit_cast<void*>(to), 0, bytes); });
+    return CUDA_SUCCESS;
+  }
+  return static_cast<CUresult>(cudaMemcpyAsync(std::bit_cast<void*>(to), std::bit_cast<void*>(from), bytes,
+                                               cudaMemcpyDefault, stream));
+}
 CUresult cuCtxSetCurrent(CUcontext context) {
   return static_cast<CUresult>(
       cudaSetDevice(static_cast<int>(reinterpret_cast<char*>(context) - contexts.data())));
@@ -181,7 +214,7 @@ CUresult cuDevicePrimaryCtxRetain(CUcontext* context, CUdevice device) {
 // PyTorch and Lockstep's Python package compile a few kernels at run time.
 LOCKSTEP_SUCCEEDS(cuModuleLoadData)
 CUresult cuModuleGetFunction(CUfunction* function, CUmodule /*module*/, const char* name) {
-  void* const ours = script_kernel(name);
+  void* const ours = script_kernel(name) != nullptr ? script_kernel(name) : difference_kernel(name);
   *function = static_cast<CUfunction>(ours != nullptr ? ours : &counters);
   return CUDA_SUCCESS;
 }
@@ -190,6 +223,9 @@ CUresult cuLaunchKernel(CUfunction function, unsigned grid_x, unsigned grid_y, u
                         CUstream stream, void** arguments, void** /*extra*/) {
   if (static_cast<void*>(function) == &counters) {
     skip_kernel(stream, "a kernel of the driver API");
+  } else if (is_difference_kernel(function)) {
+    launch_difference_kernel(function, {grid_x, grid_y, grid_z}, {block_x, block_y, block_z}, stream,
+                             arguments[0]);
   } else {
     launch_script_kernel(function, {grid_x, grid_y, grid_z}, {block_x, block_y, block_z}, stream,
                          arguments[0]);

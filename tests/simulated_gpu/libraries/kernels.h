@@ -16,6 +16,11 @@ void skip_kernel(cudaStream_t stream, const char* name);
 /// Enqueues such a kernel, which the emulated GPU computes.
 void launch_script_kernel(void* kernel, dim3 grid, dim3 block, cudaStream_t stream, const void* argument);
 
+/// The same for comm/copies/difference_kernels.cuh.
+[[nodiscard]] void* difference_kernel(std::string_view name);
+[[nodiscard]] bool is_difference_kernel(const void* kernel);
+void launch_difference_kernel(void* kernel, dim3 grid, dim3 block, cudaStream_t stream, const void* argument);
+
 }  // namespace simulated_gpu
 
 /// Defines a C function that ignores its arguments and reports success.

@@ -14,6 +14,7 @@ sys.argv = sys.argv[1:]
 runpy.run_path(sys.argv[0])
 """
 ORDERS = "DEFERRED", "IMMEDIATE"
+LOSSLESS = "--set=debug.link=100Gbit,1us", "--set=collectives.lossless=true"
 
 
 @pytest.mark.parametrize("order", ORDERS)
@@ -30,12 +31,18 @@ def test_only_gradients_are_rounded(scripts, order):
             assert has_gradients or torch.equal(result, truth), label
 
 
+@pytest.mark.parametrize("per_node", [1, 2], ids=["3x1", "2x2"])
 @pytest.mark.parametrize("order", ORDERS)
-def test_gathers_and_broadcasts_keep_their_bits(scripts, order):
+def test_gathers_and_broadcasts_keep_their_bits(scripts, order, per_node):
     scripts.write(START.format(order=order))
-    settings = "--set=debug.link=100Gbit,1us", "--set=collectives.lossless=true"
-    scripts.run(*settings, "train.py", SCRIPTS / "drawn_gathers.py", "0", "25", "cuda", ranks=3)
-    assert int(re.search(r"with (\d+) slots and 0 repairs", scripts.log)[1]) > 5
+    nodes = f"--set=debug.ranks_per_node={per_node}"
+    drawn = SCRIPTS / "drawn_gathers.py", "0", "12", "cuda"
+    scripts.run(*LOSSLESS, nodes, "train.py", *drawn, ranks=2 + per_node)
+    slots = int(re.search(r"with (\d+) slots and 0 repairs", scripts.log)[1])
+    on_gpu, spilled = map(
+        int, re.search(r"(\d+) slots on the GPU, and (\d+)", scripts.log).groups()
+    )
+    assert 2 < on_gpu < slots - 2 and spilled > 0
 
 
 def test_the_weights_and_the_gradients_of_fsdp1_shrink(scripts):

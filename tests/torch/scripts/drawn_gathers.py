@@ -1,9 +1,11 @@
 """drawn_gathers.py FIRST COUNT [DEVICE]: draws COUNT sequences of gathers and broadcasts.
 
 Every rank can compute what every other one sends, so it compares the bits of each result with
-those. A sequence changes its sizes, its order, its types, its group and the room for copies.
+those. A sequence changes its sizes, its order, its types, its group, the size of the pieces and the
+memory for copies, which differs between the ranks. On GPUs, sudden changes overflow the messages.
 """
 
+import ctypes
 import os
 import random
 import sys
@@ -11,7 +13,7 @@ import sys
 import torch
 import torch.distributed as dist
 import torch.distributed._functional_collectives as functional
-from lockstep._run.calls import copies
+from lockstep._run.calls import budget, delivery, gathers
 
 first, count, device = int(sys.argv[1]), int(sys.argv[2]), (*sys.argv, "cpu")[3]
 dist.init_process_group("nccl" if device == "cuda" else "gloo")
@@ -24,8 +26,14 @@ memberships = [list(range(ranks)), [0, ranks - 1], list(range(1, ranks))][: 3 if
 groups = [(members, dist.new_group(members)) for members in memberships]
 weight = torch.nn.Parameter(torch.ones(1, device=device))
 optimizer = torch.optim.SGD([weight], lr=0)
-stores, create = [], copies.Copies.__init__
-copies.Copies.__init__ = lambda self, *others: (stores.append(self), create(self, *others))[1]
+deliveries, create = [], delivery.Delivery.__init__
+delivery.Delivery.__init__ = lambda self, *others: (deliveries.append(self), create(self, *others))[
+    1
+]
+limits, slots = dict(host=1 << 30, gpu=1 << 30), set()
+budget.Budget.total_bytes = lambda *_: limits["host"]
+budget.Budget.gpu_bytes = lambda *_: limits["gpu"]
+gathers.BUDGET_PERIOD = 2
 
 
 def changed(data, draw):
@@ -69,12 +77,16 @@ def run(seed):
         data = torch.randint(256, (len(members), size), dtype=torch.uint8)
         root = draw.randrange(len(members))
         tensors.append([data, dtype, draw.choice(ways), members, group, root])
-    room = draw.choice([0, 20000, 1 << 30, 1 << 30])
-    for _ in range(3):
-        for each in stores:
-            each.room = room
-            for copy in each.kept.values() if os.environ.get("DAMAGE") else ():
-                copy.data[seed % len(copy.data)] ^= 1
+    delivery.STAGE_BYTES[device] = draw.choice([1 << 16, 1 << 24])
+    host = [draw.choice([0, 60000, *[1 << 30] * 12]) for _ in range(ranks)]
+    gpu = [draw.choice([0, 20000, 1 << 30, 1 << 30]) for _ in range(ranks)]
+    limits.update(host=host[rank], gpu=gpu[rank])
+    for _ in range(draw.choice([3, 10, 10])):
+        for each in deliveries:
+            for size, is_on_gpu, address in each.copies.usage().slots:
+                slots.add((size, is_on_gpu, address))
+                if os.environ.get("DAMAGE") and not is_on_gpu:
+                    ctypes.c_uint8.from_address(address + (seed + rank) % size).value ^= 1
         draw.shuffle(tensors)
         pending = []
         for tensor in tensors + tensors[: draw.randint(0, 2)]:
@@ -94,6 +106,9 @@ def run(seed):
 for seed in range(first, first + count):
     run(seed)
 if rank == 0:
-    slots, repairs = sum(each.slots for each in stores), sum(each.repairs for each in stores)
-    print(f"equal in {count} sequences, with {slots} slots and {repairs} repairs")
+    repairs, spilled = (
+        sum(getattr(e, name) for e in deliveries) for name in ("repairs", "spilled")
+    )
+    print(f"equal in {count} sequences, with {len(slots)} slots and {repairs} repairs")
+    print(f"{sum(each[1] for each in slots)} slots on the GPU, and {spilled} spilled bytes")
 dist.destroy_process_group()

@@ -133,9 +133,13 @@ class Channel:
             self.thread.join(timeout_s)
         return self.thread is None or not self.thread.is_alive()
 
+    def stream_on(self, device: torch.device) -> Any:
+        self.stream = self.stream or torch.cuda.Stream(device, priority=-1)
+        return self.stream
+
     def _stream_for(self, call: Call) -> Any:
         """Returns the channel's stream, and keeps an asynchronous call's memory for it."""
-        self.stream = self.stream or torch.cuda.Stream(call.device, priority=-1)
+        self.stream_on(call.device)
         for each in (*call.tensors, *call.parts) if call.is_async else ():
             each.record_stream(self.stream)
         return self.stream

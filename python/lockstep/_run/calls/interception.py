@@ -36,7 +36,7 @@ from .ledger import FIRST_STEPS, WEIGHTS
 from .passes import Passes
 from .sums import Sums
 
-# The caller of a deferred sum on a GPU waits this long for it to be enqueued, so that NCCL's calls
+# The caller of a deferred call on a GPU waits this long for it to be enqueued, so that NCCL's calls
 # keep the script's order. Only a rank that is far ahead of another one waits in vain.
 PATIENCE_S = 0.2
 SERVED = *SUMS, ALL_GATHER, BROADCAST
@@ -142,7 +142,7 @@ class Interception(Observer):
         if lane is None or note is None:
             return self._pass_on(call)
         self.in_flight.add(lane)
-        patience_s = PATIENCE_S if isinstance(lane, Sums) and call.device.type == "cuda" else 0
+        patience_s = PATIENCE_S if call.device.type == "cuda" else 0
         serve = functools.partial(lane.run, call, note)
         return lane.channel.execute(call, serve, lane.blocks(call, note), patience_s, lane.waiting)
 

@@ -36,17 +36,17 @@ class Members:
     def prepare_for_thread(self) -> None:
         """Does nothing, because any thread may use a process group."""
 
-    def _sum(self, values: Tensor) -> Tensor:
+    def sum(self, values: Tensor) -> Tensor:
         sums = values.to(self.device)
         with unprofiled():  # a profile would count it as a call of the script
             dist.all_reduce(sums, group=self.group)
         return sums.cpu()
 
     def sum_integers(self, values: Sequence[int]) -> list[int]:
-        return self._sum(torch.tensor(values, dtype=torch.int64, device="cpu")).tolist()
+        return self.sum(torch.tensor(values, dtype=torch.int64, device="cpu")).tolist()
 
     def sum_floats(self, values: Sequence[float], tag: str) -> Sequence[float]:
-        return self._sum(torch.tensor(values, dtype=torch.float64, device="cpu")).tolist()
+        return self.sum(torch.tensor(values, dtype=torch.float64, device="cpu")).tolist()
 
     def start_sum(self, buffer: Buffer) -> Callable[[], None]:
         """Starts to sum float32 values in place, and returns the function that waits for them."""

@@ -1,4 +1,4 @@
-"""Compiles and launches the fused kernels of comm/compress/cuda/script_kernels.cuh.
+"""Compiles and launches Lockstep's GPU kernels, such as comm/compress/cuda/script_kernels.cuh.
 
 The NVRTC library that comes with PyTorch compiles them for the GPU at hand, and the driver launches
 them on PyTorch's current stream. So they need neither a CUDA build of Lockstep nor a compiler.
@@ -16,6 +16,7 @@ from pathlib import Path
 import torch
 
 SOURCE = "comm/compress/cuda/script_kernels.cuh"
+KERNELS = "encode", "decode", "encode_normalised", "decode_normalised"
 PRELUDE = "comm/compress/cuda/nvrtc_prelude.h"
 REPLACED = ("algorithm", "bit", "cstdint", "cuda_fp16.h")  # by PRELUDE
 OPTIONS = ("-std=c++17", "-default-device", "-fmad=false")  # CPUs round each product too
@@ -46,10 +47,10 @@ def _strings(texts: Sequence[str]) -> ctypes.Array[ctypes.c_char_p]:
     return (ctypes.c_char_p * len(texts))(*map(os.fsencode, texts))
 
 
-def compile_kernels(nvrtc: ctypes.CDLL, architecture: str) -> bytes:
+def compile_kernels(nvrtc: ctypes.CDLL, architecture: str, file: str = SOURCE) -> bytes:
     """Returns machine code. PTX would need a driver that is as new as NVRTC."""
     program, size = ctypes.c_void_p(), ctypes.c_size_t()
-    source = f'#include "{PRELUDE}"\n#include "{SOURCE}"'.encode()
+    source = f'#include "{PRELUDE}"\n#include "{file}"'.encode()
     empty_headers = len(REPLACED), _strings([""] * len(REPLACED)), _strings(REPLACED)
     nvrtc.nvrtcCreateProgram(ctypes.byref(program), source, b"lockstep.cu", *empty_headers)
     options = [f"-arch={architecture}", f"-I{_source_root()}", *OPTIONS]
@@ -73,15 +74,16 @@ def _call(function: str, *arguments: object) -> None:
 
 
 @functools.lru_cache(maxsize=None)
-def load(device: torch.device) -> dict[str, ctypes.c_void_p]:
+def load(
+    device: torch.device, file: str = SOURCE, names: tuple[str, ...] = KERNELS
+) -> dict[str, ctypes.c_void_p]:
     """Returns the kernels by name, compiled and loaded for the current device."""
     nvrtc = load_nvrtc(str(torch.version.cuda).partition(".")[0], Path(torch.__file__).parents[1])
     major, minor = torch.cuda.get_device_capability(device)
     try:
-        code = compile_kernels(nvrtc, f"sm_{major}{minor}")
+        code = compile_kernels(nvrtc, f"sm_{major}{minor}", file)
     except OSError:  # NVRTC may be older than the GPU, which also runs the code of its family
-        code = compile_kernels(nvrtc, f"sm_{major}0")
-    names = "encode", "decode", "encode_normalised", "decode_normalised"
+        code = compile_kernels(nvrtc, f"sm_{major}0", file)
     module, kernels = ctypes.c_void_p(), {name: ctypes.c_void_p() for name in names}
     torch.cuda.current_stream(device).query()  # makes the GPU's context current
     _call("cuModuleLoadData", ctypes.byref(module), code)

@@ -61,7 +61,11 @@ def scatter_piece_bytes(parameters: Tensors, piece_values: int) -> int:
 
 def room_bytes(parameters: Tensors) -> float:
     """Returns the memory that the script's peak leaves on the GPU of these parameters."""
-    device = next(each.device for each in _local(parameters).values() if each.is_cuda)
+    return room_on(next(each.device for each in _local(parameters).values() if each.is_cuda))
+
+
+def room_on(device: torch.device) -> float:
+    """Returns the memory that the script's peak leaves on a GPU."""
     free, total = torch.cuda.mem_get_info(device)
     fraction = getattr(torch.cuda, "get_per_process_memory_fraction", lambda _: 1)(device)
     usable = min(free + torch.cuda.memory_reserved(device), fraction * total)

@@ -51,6 +51,25 @@ def plan_stages(hosts: Sequence[str], rank: int) -> tuple[list[int], list[Stage]
     return owners, [within, between]
 
 
+def send_and_receive(
+    group: Any, shares: Mapping[int, torch.Tensor], places: Mapping[int, torch.Tensor]
+) -> None:
+    """Sends each peer its share and receives into its place, in one batch of transfers."""
+    rank = dist.get_rank(group)
+    transfers: list[dist.P2POp] = []
+    for peer in sorted({*shares, *places}):
+        if peer == rank:
+            places[peer].copy_(shares[peer])
+            continue
+        address = dist.get_global_rank(group, peer), group
+        ways = (dist.isend, shares), (dist.irecv, places)
+        pair = [dist.P2POp(way, each[peer], *address) for way, each in ways if peer in each]
+        # Under TORCH_DISTRIBUTED_DEBUG=DETAIL, PyTorch before 2.11 runs these one by one.
+        transfers += pair if rank < peer else reversed(pair)
+    for work in dist.batch_isend_irecv(transfers) if transfers else ():
+        work.wait()
+
+
 class Ranks:
     """A process group whose members run on `hosts`."""
 
@@ -134,7 +153,7 @@ class Ranks:
             return received
         places = dict(zip(expected, received.split([*expected.values()])))
         if first.is_cuda:  # with splits of zero, NCCL would still connect to all ranks, and wait
-            self._send_and_receive(peers, shares, places)
+            send_and_receive(self.group, shares, places)
             return received
         sent_parts = [shares.get(peer, first[:0]) for peer in range(self.size)]
         splits = [expected.get(peer, 0) for peer in range(self.size)]
@@ -142,26 +161,6 @@ class Ranks:
         self._run(dist.all_to_all_single, received, torch.cat(sent_parts), *sizes)
         parts = received.split(splits)
         return torch.cat([parts[peer] for peer in expected])
-
-    def _send_and_receive(
-        self,
-        peers: Sequence[int],
-        shares: Mapping[int, torch.Tensor],
-        places: Mapping[int, torch.Tensor],
-    ) -> None:
-        """Sends each peer its share and receives into its place, in one batch of transfers."""
-        transfers: list[dist.P2POp] = []
-        for peer in peers:
-            if peer == self.rank:
-                places[peer].copy_(shares[peer])
-                continue
-            address = dist.get_global_rank(self.group, peer), self.group
-            ways = (dist.isend, shares), (dist.irecv, places)
-            pair = [dist.P2POp(way, each[peer], *address) for way, each in ways if peer in each]
-            # Under TORCH_DISTRIBUTED_DEBUG=DETAIL, PyTorch before 2.11 runs these one by one.
-            transfers += pair if self.rank < peer else reversed(pair)
-        for work in dist.batch_isend_irecv(transfers) if transfers else ():
-            work.wait()
 
     def lack_of_shared_memory(self) -> str:
         """Returns why NCCL may be unable to connect all GPUs of this node, or an empty string."""

@@ -48,6 +48,9 @@ class Lossless(Protocol):
     def is_on(self) -> bool:
         """Returns whether the lane now sends only changes. `auto` turns that on and off."""
 
+    def end(self) -> None:
+        """Notes that the script has ended on all ranks."""
+
 
 @dataclass
 class Context:
@@ -92,6 +95,8 @@ class Context:
     def finish(self, stopped: bool) -> dict[str, object]:
         """Collective. Reports and stores what the exchanges have done, and returns fields of
         summary.json."""
+        for lane in self.gathers:
+            lane.end()
         shares = [each for each in (self.retired_share, *self._finish_all()) if each]
         self.stored.finish(
             stopped, [state for each in self.averages for state in each.state_dicts()]

@@ -11,32 +11,30 @@
 
 #include "core/inline.h"
 
-namespace lockstep::comm {
+namespace lockstep::comm::copies {
 
 /// Works on 64 values of type T. Both functions may touch 16 bytes after the end of each array.
 template <class T>
 class Packing {
  public:
   /// Writes the values whose bit is set, and returns their end.
-  LOCKSTEP_INLINE static std::byte* pack(const void* values, std::uint64_t mask, void* packed) {
-    auto* out = static_cast<std::byte*>(packed);
-    for (std::size_t first = 0; first < 64; first += kLanes, mask >>= kLanes) {
+  LOCKSTEP_INLINE static T* pack(const T* values, std::uint64_t mask, T* out) {
+    for (std::size_t first = 0; first < 64; first += kShuffled, mask >>= kShuffled) {
       const std::size_t bits = mask % kRows.size();
-      const Bytes vector = shuffled(static_cast<const T*>(values) + first, kRows[bits].packed);
+      const Bytes vector = shuffled(values + first, kRows[bits].packed);
       std::memcpy(out, &vector, sizeof vector);
-      out += sizeof(T) * static_cast<std::size_t>(std::popcount(bits));
+      out += std::popcount(bits);
     }
     return out;
   }
 
-  /// The inverse of pack(), in which the other values become 0. Returns the end of the packed ones.
-  LOCKSTEP_INLINE static const std::byte* unpack(const void* packed, std::uint64_t mask, void* values) {
-    const auto* in = static_cast<const std::byte*>(packed);
-    for (std::size_t first = 0; first < 64; first += kLanes, mask >>= kLanes) {
+  /// The inverse of pack(), which leaves anything in the other values. Returns the end of the packed ones.
+  LOCKSTEP_INLINE static const T* unpack(const T* in, std::uint64_t mask, T* values) {
+    for (std::size_t first = 0; first < 64; first += kShuffled, mask >>= kShuffled) {
       const std::size_t bits = mask % kRows.size();
-      const Bytes vector = shuffled(in, kRows[bits].unpacked) & std::bit_cast<Bytes>(kRows[bits].selected);
-      std::memcpy(static_cast<T*>(values) + first, &vector, kLanes * sizeof(T));
-      in += sizeof(T) * static_cast<std::size_t>(std::popcount(bits));
+      const Bytes vector = shuffled(in, kRows[bits].unpacked);
+      std::memcpy(values + first, &vector, kShuffled * sizeof(T));
+      in += std::popcount(bits);
     }
     return in;
   }
@@ -45,18 +43,17 @@ class Packing {
   using Bytes [[gnu::vector_size(16)]] = std::uint8_t;
   using Places = std::array<std::uint8_t, 16>;
   struct Row {
-    Places packed, unpacked, selected;
+    Places packed, unpacked;
   };
   /// The values of one shuffle. With more than 8, the table would not fit in the cache.
-  static constexpr std::size_t kLanes = std::min<std::size_t>(8, 16 / sizeof(T));
+  static constexpr std::size_t kShuffled = std::min<std::size_t>(8, 16 / sizeof(T));
   alignas(16) static constexpr auto kRows = [] {
-    std::array<Row, std::size_t{1} << kLanes> rows{};
+    std::array<Row, std::size_t{1} << kShuffled> rows{};
     for (std::size_t mask = 0; mask < rows.size(); ++mask) {
-      for (std::size_t byte = 0, count = 0; byte < kLanes * sizeof(T); ++byte) {
+      for (std::size_t byte = 0, count = 0; byte < kShuffled * sizeof(T); ++byte) {
         if ((mask >> byte / sizeof(T) & 1) == 0) continue;
         rows[mask].packed[count] = static_cast<std::uint8_t>(byte);
         rows[mask].unpacked[byte] = static_cast<std::uint8_t>(count++);
-        rows[mask].selected[byte] = 0xFF;
       }
     }
     return rows;
@@ -74,4 +71,4 @@ class Packing {
   }
 };
 
-}  // namespace lockstep::comm
+}  // namespace lockstep::comm::copies
