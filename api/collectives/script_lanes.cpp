@@ -45,6 +45,9 @@ void lockstep_private_lane_end_round(LaneProtocol* lane, std::int64_t skipped) {
 std::int64_t lockstep_private_lane_rounds_to_skip(LaneProtocol* lane, std::int64_t is_idle) {
   return lane->rounds.rounds_to_skip(is_idle != 0);
 }
+void lockstep_private_lane_scale_rounds(LaneProtocol* lane, std::int64_t factor, std::int64_t divisor) {
+  lane->rounds.scale(factor, divisor);
+}
 std::int64_t lockstep_private_lane_due(const LaneProtocol* lane) { return lane->rounds.due(); }
 std::int64_t lockstep_private_lane_first_awake(const LaneProtocol* lane) {
   return lane->rounds.first_awake();

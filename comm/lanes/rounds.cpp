@@ -55,6 +55,10 @@ void Rounds::end_round(std::int64_t skipped) {
   if (skipped > 0) first_awake_ = due_;
 }
 
+void Rounds::scale(std::int64_t factor, std::int64_t divisor) {
+  period_ = (period_ * factor + divisor - 1) / divisor;
+}
+
 std::int64_t Rounds::rounds_to_skip(bool is_idle) {
   idle_rounds_ = is_idle ? idle_rounds_ % kTimedRounds + 1 : 0;
   return idle_rounds_ == kTimedRounds ? kSkippedRounds : 0;

@@ -36,6 +36,9 @@ class Rounds {
   void end_round(std::int64_t skipped);
   /// Returns the rounds to skip after one more round, which `is_idle` if `auto` has settled on no change.
   [[nodiscard]] std::int64_t rounds_to_skip(bool is_idle);
+  /// Changes the length of the later rounds, because a step gets more or fewer calls. All members call it
+  /// between the same two calls.
+  void scale(std::int64_t factor, std::int64_t divisor);
 
   /// The next call with a duty.
   [[nodiscard]] std::int64_t due() const { return due_; }

@@ -5,6 +5,7 @@ install() accepts only the names in TABLE. docs/reference/patches.md is generate
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import pickle
 import sys
@@ -23,10 +24,8 @@ COMPILED_CALL = "torch._dynamo.OptimizedModule.__call__"
 CHECKPOINT = "torch.distributed.checkpoint"
 GROUP = "torch.distributed.ProcessGroup"
 ACCELERATE_STATE = "accelerate.state.AcceleratorState.__init__"
-ENGINE_STEPS = (
-    "deepspeed.runtime.engine.DeepSpeedEngine.step",
-    "deepspeed.runtime.pipe.engine.PipelineEngine.train_batch",
-)
+ENGINE_STEP = "deepspeed.runtime.engine.DeepSpeedEngine.step"
+ENGINE_STEPS = ENGINE_STEP, "deepspeed.runtime.pipe.engine.PipelineEngine.train_batch"
 ITERATION_START = "transformers.trainer_callback.CallbackHandler.on_step_begin"
 ITERATION_END = "transformers.trainer_callback.CallbackHandler.on_step_end"
 SAVE_BEFORE_UPDATE = (
@@ -201,6 +200,11 @@ SUPERVISING = (
         "Trainer's save until the framework has completed the step.",
     ),
     Patch(
+        (ENGINE_STEP,),
+        "Only with `auto` on several nodes: wraps the methods of that engine's ZeRO optimizer that "
+        "get or use gradients, in order to sum them once per step.",
+    ),
+    Patch(
         ("torch._dynamo.eval_frame.TorchPatcher.patch",),
         "Only before PyTorch 2.3: keeps the optimizers' step hooks, which `torch.compile()` would "
         "remove.",
@@ -368,6 +372,16 @@ def after_import(module: str, patch: Callable[[], None]) -> None:
             finder.patches.append(patch)  # an import uses only one finder
             return
     sys.meta_path.insert(0, _AfterImport(module, patch))
+
+
+def at_import(name: str, patch: Callable[..., None], function: Callable[..., Any]) -> None:
+    """Patches the method with this full name once its module has been imported."""
+
+    def apply() -> None:
+        with contextlib.suppress(AttributeError):  # another release may lack the method
+            patch(name, function)
+
+    after_import(name.rsplit(".", 2)[0], apply)
 
 
 class BuiltIn:

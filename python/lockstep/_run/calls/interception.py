@@ -21,6 +21,7 @@ from torch.optim import Optimizer
 from ..._base import torch_private, torch_private_dispatch
 from ..._base.stepping import is_capturing
 from .. import patches
+from ..compression import deferral
 from ..compression.average import COMPRESSIBLE
 from ..distributed import ddp
 from ..distributed.context import CAN_SERVE_CALLS, Context
@@ -54,6 +55,7 @@ class Interception(Observer):
         self.sums: list[Sums] = []
         self.passes = Passes(self.sums, self._end_step, context.directory.print)
         self.marks = self.passes.marks
+        self.ledger.current_pass = lambda: self.marks.passes_in_step
         self.in_flight: set[Lane] = set()  # those of this step's Works
         self.compresses = self.is_installed = False
         self.on_step: Callable[[int], None] = lambda _: None  # if there is no optimizer
@@ -71,6 +73,8 @@ class Interception(Observer):
         patches.wrap("torch.autograd.backward", self.passes.backward, torch_private.uncompiled)
         if serves:
             self._install_server(times_waits=bool(plan.levels) or options.lossless == "auto")
+        if serves and self.compresses and plan.levels:
+            deferral.install(self.context, self.passes, self.sums)
 
     def _install_server(self, times_waits: bool) -> None:
         uncompiled = torch_private.uncompiled

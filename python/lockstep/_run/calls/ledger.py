@@ -68,6 +68,9 @@ class Ledger:
     def __init__(self) -> None:
         self.is_counting = False
         self.not_gradients: set[str] = set()  # the lines of sums that were seen to have none
+        self.current_pass: Callable[[], int] = lambda: 0  # returns its number in the step
+        self.summing_passes = 0  # those of the last counted step that have summed gradients
+        self._passes: set[int] = set()
         self._shares: dict[int, Callable[[], float]] = {}  # by the library's entry
         self._native = Native("ledger")
         self._add = private_function(
@@ -81,6 +84,8 @@ class Ledger:
         text = source.encode(errors="replace")  # a file name need not be UTF-8
         entry = Entry(kind, source, exact, counted)
         entry._ledger = self
+        if kind == GRADIENTS:
+            self._passes.add(self.current_pass())
         entry._id = self._add(self._native.handle, kind.encode(), text, exact, counted)
         if entry._id < 0:
             check(-entry._id)
@@ -91,6 +96,9 @@ class Ledger:
         count = self._end_step(self._native.handle, self.is_counting, byref(dropped))
         if count < 0:
             check(-count)
+        passes, self._passes = self._passes, set()
+        if self.is_counting:
+            self.summing_passes = len(passes)
         self.is_counting = counts_next
         if self._shares:
             for each in dropped[:count]:

@@ -57,6 +57,7 @@ class Passes(Isolated):
         ] = {}  # those that follow a pass, by its number in the step
         self.awaited: set[Site] = set()  # those that have not yet followed the latest pass
         self.step_hooks = contextlib.ExitStack()  # if the script bypasses backward()
+        self.seeing: dict[int, list[Hook]] = {}  # the hooks of this pass, by id() of the parameter
         os.register_at_fork(after_in_child=self.stop_tracing)
 
     def backward(self, backward: Any, tensors: Any, *arguments: Any, **keywords: Any) -> None:
@@ -104,9 +105,18 @@ class Passes(Isolated):
     ) -> None:
         if is_capturing() or torch_private.compiles_backward():
             return
+        if self.depth == 0:
+            hooks.callback(self.seeing.clear)
         for parameter, hook in self._hooks(leaves):
             if parameter is not None and parameter.requires_grad:
                 hooks.enter_context(parameter.register_hook(hook))
+                self.seeing.setdefault(id(parameter), []).append(hook)
+
+    @isolated
+    def show_gradient(self, parameter: Tensor, gradient: Tensor) -> None:
+        """Takes this for the parameter's gradient in this pass, after Lockstep has added to it."""
+        for hook in self.seeing.get(id(parameter), ()):
+            hook(gradient)
 
     def _hooks(
         self, leaves: Callable[[], Iterable[Tensor]]

@@ -71,6 +71,10 @@ class Protocol:
     def rounds_to_skip(self, is_idle: bool) -> int:
         return self._call("rounds_to_skip", is_idle)
 
+    def scale_rounds(self, factor: int, divisor: int) -> None:
+        """All members call it between the same two calls, when a step gets more or fewer."""
+        self._call("scale_rounds", factor, divisor)
+
     def agree(self, calls: Sequence[tuple[int, int]]) -> None:
         """Takes the shape and the site of each of the latest calls."""
         self._call("agree", _array([each for call in calls for each in call]), len(calls))

@@ -6,10 +6,6 @@ Trainer has yet to advance its scheduler and its step count. A save before that 
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable
-from typing import Any
-
 from .. import patches
 from .steps import Steps
 
@@ -17,10 +13,10 @@ from .steps import Steps
 def install(steps: Steps) -> None:
     """Patches the methods of each framework when the script imports it."""
     for name in patches.ENGINE_STEPS:
-        _at_import(name, patches.wrap, steps.run_engine)
-    _at_import(patches.ITERATION_START, patches.precede, steps.begin_iteration)
-    _at_import(patches.ITERATION_END, patches.precede, steps.end_iteration)
-    _at_import(patches.SAVE_BEFORE_UPDATE, patches.wrap, _leave_to_end_of_step)
+        patches.at_import(name, patches.wrap, steps.run_engine)
+    patches.at_import(patches.ITERATION_START, patches.precede, steps.begin_iteration)
+    patches.at_import(patches.ITERATION_END, patches.precede, steps.end_iteration)
+    patches.at_import(patches.SAVE_BEFORE_UPDATE, patches.wrap, _leave_to_end_of_step)
 
 
 def _leave_to_end_of_step(*_: object, **__: object) -> None:
@@ -29,14 +25,3 @@ def _leave_to_end_of_step(*_: object, **__: object) -> None:
     In the middle, the script has drawn the step's random numbers, and DeepSpeed has even
     updated the weights.
     """
-
-
-def _at_import(name: str, patch: Callable[..., None], function: Callable[..., Any]) -> None:
-    """Patches the method with this full name once its module has been imported."""
-
-    def apply() -> None:
-        with contextlib.suppress(AttributeError):  # another release may lack the method
-            patch(name, function)
-
-    module = name.rsplit(".", 2)[0]
-    patches.after_import(module, apply)

@@ -8,13 +8,16 @@ from typing import Any
 from ..._base.relaxed.local_steps import LocalSteps
 from ..._base.relaxed.registry import rules
 from ..calls.ledger import BUFFERS, GRADIENTS, OTHER, WEIGHTS
-from ..distributed import nccl_sockets, sharding
+from ..distributed import ddp, nccl_sockets, sharding
 from ..distributed.context import Context
 from ..distributed.groups import ranks_per_node
 
 WORTHWHILE_SHARE = 0.1  # of the run time, as in job/bottleneck/rule.h
 AUTO = "--set compress.name=auto compresses if that is faster"
 MILD = ("none", "bf16", "fp16", "int8")  # `auto` can send less than these
+# The files from which these libraries sum their gradients.
+ZERO_FILES = "stage_1_and_2.py", "stage3.py", "coalesced_collectives.py"
+FSDP1_FILE = "_runtime_utils.py"
 
 
 def _for_fsdp(context: Context, parameters: list[Any]) -> list[str]:
@@ -78,6 +81,25 @@ def _for_largest_kind(context: Context, kind: str) -> list[str]:
     return advice + (["call it less often, or on less data"] if kind == OTHER else [])
 
 
+def _for_microbatches(context: Context, parameters: list[Any]) -> list[str]:
+    """Returns how a script that sums the gradients of each microbatch can defer those sums."""
+    passes, early = context.ledger.summing_passes, "all microbatches but the last"
+    if passes < 2:
+        return []
+    sources = " ".join(each.source for each in context.ledger.entries if each.kind == GRADIENTS)
+    if any(file in sources for file in ZERO_FILES):
+        if context.options.compression.levels:  # the log says why it does not defer them
+            return []
+        remedy = "--set compress.name=auto sums them once"
+    elif any(hasattr(each, "device_mesh") for each in parameters):
+        remedy = f"call set_requires_gradient_sync(False) for {early}, if whole gradients fit"
+    elif FSDP1_FILE in sources:
+        remedy = f"use no_sync() around {early}, if whole gradients fit"
+    else:
+        remedy = "sum them only after the last microbatch"
+    return [f"each step sums its gradients {passes} times: {remedy}"]
+
+
 def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -> str:
     """Returns clauses for the remedy, or an empty string. `parameters` are the optimizer's."""
     is_on_gpu = any(each.is_cuda for each in parameters)
@@ -90,6 +112,8 @@ def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -
         advice = _for_fsdp(context, sharded)
     elif context.ledger.entries:
         advice = _for_largest_kind(context, kinds[0])
+    if not (rule or ddp.sources):  # the verdict itself names no_sync() for DDP
+        advice += _for_microbatches(context, parameters)
     if context.ledger.entries and not (has_plain_ddp and kinds == [GRADIENTS]):
         advice.insert(0, f"a step sends {context.ledger.text()}")
     if is_on_gpu and len(set(context.groups.hosts)) > 1:
