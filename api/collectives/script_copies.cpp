@@ -70,10 +70,8 @@ int lockstep_private_copies_send(copies::Copies* own, const copies::Offer* offer
   return guarded([&] { offer == nullptr ? own->resend() : own->send(*offer); });
 }
 
-int lockstep_private_copies_receive(copies::Copies* own, const copies::Part* parts, int count, int layout) {
-  return guarded([&] {
-    own->receive({parts, static_cast<std::size_t>(count)}, static_cast<copies::Layout>(layout));
-  });
+int lockstep_private_copies_receive(copies::Copies* own, const copies::Part* parts, int count) {
+  return guarded([&] { own->receive({parts, static_cast<std::size_t>(count)}); });
 }
 
 int lockstep_private_copies_is_damaged(const copies::Copies* own, int source) {

@@ -93,7 +93,7 @@ void Copies::send(const Offer& offer) {
   });
 }
 
-void Copies::receive(std::span<const Part> given, Layout layout) {
+void Copies::receive(std::span<const Part> given) {
   assert(given.size() + 1 == sources_.size());
   std::vector<std::pair<Part, std::uint8_t*>> parts;
   std::int64_t largest = 0;
@@ -103,11 +103,11 @@ void Copies::receive(std::span<const Part> given, Layout layout) {
     largest = std::max(largest, each.size);
     if (each.size > 0) processor_->copy(each.header, &job(source).header, sizeof(Header));
   }
-  then([this, parts = std::move(parts), layout, moment = now_] {
+  then([this, parts = std::move(parts), moment = now_] {
     for (std::size_t source = 1; source < sources_.size(); ++source) {
       std::tie(job(source).part, job(source).spill) = parts[source - 1];
-      job(source).layout = layout;
       if (job(source).part.size == 0) continue;
+      if (!processor_->is_immediate()) check_header(source);
       attach_copy(source, moment);
       if (!processor_->is_immediate()) courier_->receive(source - 1, record_length(source));
     }
@@ -120,14 +120,23 @@ void Copies::receive(std::span<const Part> given, Layout layout) {
 void Copies::choose_slot(const Offer& offer) {
   Job& own = job(0);
   own.part = offer.part;
-  own.layout = offer.layout;
   own.scratch = offer.scratch;
   Sighting sighting{
       .size = own.part.size, .checksum = checksum_of(own), .step = offer.step, .event = offer.event};
   std::ranges::copy(own.sketch, sighting.sketch.begin());
   const std::scoped_lock lock(mutex_);
   own.header = {.slot = choice_.choose(sighting, room_ - sources_[0].shelf.bytes()),
-                .checksum = sighting.checksum};
+                .checksum = sighting.checksum,
+                .number = ++sources_[0].parts,
+                .layout = offer.layout};
+}
+
+void Copies::check_header(std::size_t source) {
+  const Job& own = job(source);
+  const bool has_length = own.header.length >= 0 && own.header.length <= longest_code(own.part.size);
+  if (own.header.number != ++sources_[source].parts || !has_length)
+    throw Error(Fault::communication, "NCCL has not delivered a part of a gather",
+                "see whether another rank has failed");
 }
 
 void Copies::attach_copy(std::size_t source, Moment moment) {

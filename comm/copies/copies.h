@@ -27,9 +27,9 @@ namespace lockstep::comm::copies {
 /// This rank's part of a piece.
 struct Offer {
   Part part;
-  Layout layout;
   std::int64_t step, event;  ///< see Sighting
   std::uint8_t* scratch;     ///< see Job
+  Layout layout;
 };
 
 struct Budget {
@@ -64,7 +64,7 @@ class Copies {
   /// Writes this rank's message.
   void send(const Offer& offer);
   /// Writes the values of the kept sources' parts from their messages.
-  void receive(std::span<const Part> parts, Layout layout);
+  void receive(std::span<const Part> parts);
 
   /// On a CPU: returns whether a source's last part has not matched its checksum, because a copy was damaged.
   [[nodiscard]] bool is_damaged(std::size_t source) const;
@@ -84,6 +84,7 @@ class Copies {
     Capacities capacities;
     Block spill;
     std::int64_t spill_bytes = 0;
+    std::uint32_t parts = 0;  ///< only the phases use it
   };
   /// When a part was enqueued.
   struct Moment {
@@ -101,6 +102,7 @@ class Copies {
 
   // The phases, which run in the processor's order.
   void choose_slot(const Offer& offer);
+  void check_header(std::size_t source);
   void attach_copy(std::size_t source, Moment moment);
   /// Records the length of a source's code, and returns its spill.
   std::span<std::uint8_t> record_length(std::size_t source);

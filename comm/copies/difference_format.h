@@ -179,7 +179,7 @@ struct Rice {
 };
 
 /// How the words are read. Any layout restores any bits, but only the right one predicts their changes.
-enum class Layout : std::int64_t { bf16, f16, f32 };
+enum class Layout : std::int32_t { bf16, f16, f32 };
 
 /// Returns work(code), where `code` is the Rice code of this layout.
 template <class Work>

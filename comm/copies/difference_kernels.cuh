@@ -250,7 +250,7 @@ extern "C" __global__ void lockstep_encode_tiles(const Launch launch) {
   int size = bytes;
   if (copies != nullptr && job.is_filled != 0) {
     std::uint64_t* const code = own_chunks(scratch + directory_bytes(launch.size));
-    size = with_code(job.layout, [&](auto rice) {
+    size = with_code(job.header.layout, [&](auto rice) {
       return encode_tile<decltype(rice)>(values, own_chunks(copies), bytes, code, tile);
     });
   } else if (copies != nullptr) {
@@ -268,7 +268,7 @@ extern "C" __global__ void lockstep_join_tiles(const Launch launch) {
   const std::int64_t total = bytes_before(scratch, tiles), length = total == 0 ? 0 : directory + total;
   if (own_tile() == 0 && own_thread() == 0) {
     job.header.length = length;
-    *job.part.header = {job.header.slot, length, job.header.checksum, 0};
+    *job.part.header = job.header;
     if (length > 0 && 4 * tiles < directory) code.at<std::int32_t>(0, tiles) = 0;  // the padding
   }
   if (length == 0) return;
@@ -298,7 +298,7 @@ extern "C" __global__ void lockstep_decode_tiles(const Launch launch) {
     each_chunk(bytes, [&](int i) { tile.chunks[i] = copy[i]; });
   }
   if (size > 0 && size < bytes)
-    with_code(job.layout, [&](auto rice) { decode_tile<decltype(rice)>(code, offset, bytes, tile); });
+    with_code(job.header.layout, [&](auto rice) { decode_tile<decltype(rice)>(code, offset, bytes, tile); });
   each_chunk(bytes, [&](int i) { values[i] = tile.chunks[i]; });
   if (size > 0 && copies != nullptr) each_chunk(bytes, [&](int i) { copy[i] = tile.chunks[i]; });
   store_checksum(tile.chunks, bytes, job);

@@ -203,7 +203,8 @@ void survey_on_host(const Launch& launch) {
 
 void encode_on_host(Job& job) {
   const Part& part = job.part;
-  const auto encode = with_code(job.layout, []<class Code>(Code) { return vectorised<encode_tile<Code>>; });
+  const auto encode =
+      with_code(job.header.layout, []<class Code>(Code) { return vectorised<encode_tile<Code>>; });
   std::int64_t length = directory_bytes(part.size);
   std::memset(part.code, 0, static_cast<std::size_t>(length));
   for (std::int64_t tile = 0; tile < tiles_in(part.size); ++tile) {
@@ -223,7 +224,8 @@ void encode_on_host(Job& job) {
 
 void decode_on_host(Job& job) {
   const Part& part = job.part;
-  const auto decode = with_code(job.layout, []<class Code>(Code) { return vectorised<decode_tile<Code>>; });
+  const auto decode =
+      with_code(job.header.layout, []<class Code>(Code) { return vectorised<decode_tile<Code>>; });
   std::int64_t offset = directory_bytes(part.size);
   for (std::int64_t tile = 0; tile < tiles_in(part.size); ++tile) {
     std::uint8_t* const values = part.values + tile * kTileBytes;

@@ -17,7 +17,8 @@ struct Header {
   std::int64_t slot;
   std::int64_t length;  ///< of the code
   std::uint64_t checksum;
-  std::int64_t padding;  ///< NCCL copies multiples of 16 bytes fastest
+  std::uint32_t number;  ///< counts the source's parts. An aborted NCCL leaves other bytes in a message
+  Layout layout;         ///< the source's; under NCCL, a receiver may have another type
 };
 
 /// The memory of a part and of its message, on the device of the script's tensors.
@@ -32,7 +33,6 @@ struct Part {
 /// A job is in host memory, which a GPU reads and writes in place.
 struct Job {
   Part part;
-  Layout layout;
   std::uint8_t* copy;      ///< the earlier version, which the codec replaces; null without a slot
   std::int64_t is_filled;  ///< `copy` has that version, and is not just memory for this one
   std::uint8_t* spill;     ///< the bytes of the code beyond the capacity

@@ -18,7 +18,7 @@ EXACT_AUTO = (
     "--set=compress.exact_steps=1000",
 )
 FEATURES = "", "+unused", "+short", "+recomputed", "+overlap+unused", "+offload+unused", "+overflow"
-DEFERRED = [f"{stage}{each}" for stage in (2, 3) for each in FEATURES]
+DEFERRED = [f"{stage}{each}" for stage in (2, 3) for each in FEATURES] + ["3+init"]
 INTERRUPTED = ["2+discard", "3+discard", "3+read", "3+local", "3+always"]
 PARAMETERS = 8
 

@@ -176,6 +176,22 @@ def test_a_copy_that_is_long_unused_is_dropped(scripts):
     scripts.run(*LOSSLESS, ranks=2)
 
 
+def test_a_gather_of_several_inputs_keeps_its_order(scripts):
+    scripts.write(
+        START,
+        """
+        for step in range(8):
+            loss().backward()
+            results = torch.zeros(2, 2, 4096)
+            inputs = [torch.full((4096,), 2.0 * rank + each) for each in range(2)]
+            dist.all_gather_coalesced([[*each] for each in results], inputs)
+            assert results[..., 0].tolist() == [[0, 1], [2, 3]]
+            optimizer.step()
+        """,
+    )
+    scripts.run("--cpu-backend=gloo", *LOSSLESS, ranks=2)
+
+
 def test_only_weights_get_a_copy(scripts):
     """The activations are gathered twice in a step, and so is the checkpoint."""
     scripts.write(

@@ -2,6 +2,7 @@
 
 import datetime
 import sys
+from unittest import mock
 
 import pytest
 import torch
@@ -29,6 +30,15 @@ def test_operators_have_plain_names_and_written_arguments():
         assert private_dispatch.plain_name(getattr(aten, name).default) == name
     assert private_dispatch.written_arguments(aten.copy_.default) == [(0, "self")]
     assert private_dispatch.can_observe() or torch.__version__ < "2.16"
+
+
+def test_gloo_runs_the_transfers_of_a_batch_one_by_one(world):
+    assert hasattr(world, "_start_coalescing") and hasattr(world, "_end_coalescing")
+    if torch.__version__ >= "2.7":
+        work = mock.Mock()
+        assert not private_dispatch.can_batch(world, torch.device("cpu"))
+        private_dispatch.run_batch(world, torch.device("cpu"), [lambda: work] * 2)
+        assert work.wait.call_count == 2
 
 
 def test_a_module_is_constructed_after_its_init():

@@ -123,6 +123,27 @@ def is_subgroup_of_world(group: Any) -> bool:
     return own is default and world.pg_group_ranks[group].get(dist.get_rank()) == group.rank()
 
 
+def can_batch(group: Any, device: torch.device) -> bool:
+    """Returns whether a group's backend can start several sends and receives together."""
+    is_ordinary = type(group) is torch.distributed.ProcessGroup
+    return is_ordinary and bool(
+        getattr(group._get_backend(device), "supports_coalescing", torch.__version__ < "2.7")
+    )
+
+
+def run_batch(group: Any, device: torch.device, transfers: Sequence[Callable[[], Any]]) -> None:
+    """Starts sends and receives together, and waits for them. batch_isend_irecv() would also take
+    into its batch whatever collective another thread calls meanwhile."""
+    if not can_batch(group, device):
+        for work in [start() for start in transfers]:
+            work.wait()
+        return
+    group._start_coalescing(device)
+    for start in transfers:
+        start()
+    group._end_coalescing(device).wait()
+
+
 def without_subclass(tensor: torch.Tensor) -> torch.Tensor:
     """Returns a tensor with the same memory, whose methods run no code of the script."""
     if type(tensor) in (torch.Tensor, torch.nn.Parameter):

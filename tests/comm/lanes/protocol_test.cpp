@@ -116,6 +116,19 @@ TEST(Rounds, AnIdleLaneSkipsMostRoundsAndWakesAgain) {
 
 constexpr std::array<SiteCall, 8> kCalls{{{0, 0}, {0, 1}, {1, 3}, {0, 2}, {0, 0}, {0, 1}, {1, 3}, {0, 2}}};
 
+TEST(Rounds, ScalingChangesTheLaterRoundsAndKeepsThemFromVanishing) {
+  Rounds rounds;
+  rounds.attempt(17, {.recurs = 1, .last_calls = 8, .current_calls = 1}, 1);
+  EXPECT_EQ(rounds.duty(17), RoundDuty::wake);
+  std::vector<std::int64_t> ends;
+  for (const auto& [factor, divisor] : {std::pair(1, 4), std::pair(1, 4), std::pair(3, 1)}) {
+    rounds.scale(factor, divisor);
+    rounds.end_round(0);
+    ends.push_back(rounds.due());
+  }
+  EXPECT_EQ(ends, (std::vector<std::int64_t>{27, 28, 31}));
+}
+
 TEST(SiteOrder, EachShapeRepeatsItsOwnSitesAlsoAfterAnIncompleteRepetition) {
   SiteOrder order{std::span(kCalls).first(5)};
   for (const int site : {1, 2, 0, 1}) {

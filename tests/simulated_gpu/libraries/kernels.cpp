@@ -193,12 +193,7 @@ CUresult cuMemHostAlloc(void** address, std::size_t bytes, unsigned flags) {
   return static_cast<CUresult>(cudaHostAlloc(address, bytes, flags));
 }
 CUresult cuMemFreeHost(void* address) { return static_cast<CUresult>(cudaFreeHost(address)); }
-/// Without values, no kernel has written the source, so the host reads zeros.
 CUresult cuMemcpyAsync(CUdeviceptr to, CUdeviceptr from, std::size_t bytes, CUstream stream) {
-  if (hardware.values == 0) {
-    enqueue(stream, [=] { std::memset(std::bit_cast<void*>(to), 0, bytes); });
-    return CUDA_SUCCESS;
-  }
   return static_cast<CUresult>(cudaMemcpyAsync(std::bit_cast<void*>(to), std::bit_cast<void*>(from), bytes,
                                                cudaMemcpyDefault, stream));
 }

@@ -155,12 +155,15 @@ def test_int2_agrees_with_the_cpu_and_costs_less_than_feedback(scripts, nodes):
 
 def test_stages_do_not_hang_if_pytorch_issues_the_transfers_one_by_one(scripts):
     one_by_one = """
-    def in_turn(transfers):
-        for each in transfers:
-            log.append((each.op.__name__, each.peer))
-            each.op(each.tensor, each.peer, each.group).wait()
-        return []
-    dist.batch_isend_irecv, log = in_turn, []
+    from lockstep._base import torch_private_dispatch
+    def in_turn(start):
+        def run(tensor, peer, group):
+            log.append((start.__name__, peer))
+            (work := start(tensor, peer, group)).wait()
+            return work
+        return run
+    dist.isend, dist.irecv, log = in_turn(dist.isend), in_turn(dist.irecv), []
+    torch_private_dispatch.can_batch = lambda *_: False
     assert means(GPU, [0]).equal(means(CPU, [0]))
     assert all((name == "isend") == (rank < peer) for name, peer in log[::2]) and log
     """

@@ -33,7 +33,7 @@ delivery.Delivery.__init__ = lambda self, *others: (deliveries.append(self), cre
 limits, slots = dict(host=1 << 30, gpu=1 << 30), set()
 budget.Budget.total_bytes = lambda *_: limits["host"]
 budget.Budget.gpu_bytes = lambda *_: limits["gpu"]
-gathers.BUDGET_PERIOD = 2
+gathers.AGREEMENT_PERIOD = 2
 
 
 def changed(data, draw):

@@ -24,8 +24,10 @@ deepspeed.init_distributed("nccl" if device == "cuda" else "gloo")
 rank, WIDTH, STEPS = dist.get_rank(), 50, 6
 if deferral := sys.modules.get("lockstep._run.compression.deferral"):
     # As if `auto` had selected a compressor. The sums stay exact, so they can be compared.
-    lane = SimpleNamespace(is_on=True, protocol=SimpleNamespace(scale_rounds=lambda *_: None))
-    deferral.Deferral._lanes = lambda _: [lane]
+    lanes = deferral.Deferral._lanes
+    deferral.Deferral._lanes = lambda self: [
+        SimpleNamespace(is_on=True, protocol=each.protocol) for each in lanes(self)
+    ]
     sys.modules["lockstep._run.compression.held_gradients"].PIECE_VALUES = 2048
 
 
@@ -43,7 +45,8 @@ class Net(nn.Module):
 
 def new_engine(stage, features):
     torch.manual_seed(0)
-    net = Net("recomputed" in features).to(device)
+    with deepspeed.zero.Init(enabled="init" in features, dtype=torch.float32):
+        net = Net("recomputed" in features).to(device)
     zero = dict(stage=stage, reduce_bucket_size=3000, overlap_comm="overlap" in features)
     if "offload" in features:
         zero["offload_optimizer"] = dict(device="cpu")

@@ -175,6 +175,8 @@ class Call:
     def is_regular(self) -> bool:
         """Returns whether the tensors are dense and match in type and size. The members of a valid
         call agree on that, because the backend rejects such a mismatch before it sends."""
+        if self.signature.name == "allgather_coalesced":  # its lists are by rank, not by input
+            return False
         copies = self.group.size() if self.collective in (ALL_GATHER, REDUCE_SCATTER) else 1
         for whole, part in zip(self.wholes, self.parts):
             tensors = tensors_in(whole)

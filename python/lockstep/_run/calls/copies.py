@@ -113,15 +113,15 @@ class Copies:
         scratch = part.values.new_empty(
             size + 4 * (size // TILE_BYTES + 2) if self.is_on_gpu else 0
         )
-        offer = _integers([*part.fields(), layout, step, event, scratch.data_ptr()])
+        offer = _integers([*part.fields(), step, event, scratch.data_ptr(), layout])
         call_private("copies_send", self.handle, offer)
 
     def resend(self) -> None:
         call_private("copies_send", self.handle, None)
 
-    def receive(self, parts: Sequence[Part], layout: Layout) -> None:
+    def receive(self, parts: Sequence[Part]) -> None:
         fields = _integers([field for each in parts for field in each.fields()])
-        call_private("copies_receive", self.handle, fields, len(parts), int(layout))
+        call_private("copies_receive", self.handle, fields, len(parts))
 
     def is_damaged(self, source: int) -> bool:
         return bool(library().lockstep_private_copies_is_damaged(self.handle, source))

@@ -90,7 +90,7 @@ class Delivery:
                 self.copies.send(own, layout, step, event)
 
         cross = self._cross_on_host if self.device.type == "cpu" else self._cross_on_gpu
-        cross([parts[each] for each in self.held], layout, send)
+        cross([parts[each] for each in self.held], send)
         if keepers.has_full_nodes:
             others = {
                 e: sum(sizes[source] for source in keepers.held[e]) for e in keepers.neighbours
@@ -99,7 +99,7 @@ class Delivery:
             self._exchange(stage[middle:], keepers.neighbours, stage[:middle], others)
         return parts
 
-    def _cross_on_gpu(self, values: Sequence[Tensor], layout: Layout, send: Send) -> None:
+    def _cross_on_gpu(self, values: Sequence[Tensor], send: Send) -> None:
         """Sends messages of predicted sizes, so that the host only enqueues work."""
         capacities = self.copies.capacities(list(map(len, values)))
         sizes = [
@@ -115,14 +115,14 @@ class Delivery:
         expected = dict(zip(self.keepers.kept, sizes[1:]))
         self._exchange(messages[: sizes[0]], self.keepers.own, messages[sizes[0] :], expected)
         self.sent += len(own.code) * len(self.keepers.own)
-        self.copies.receive(kept, layout)
+        self.copies.receive(kept)
 
-    def _cross_on_host(self, values: Sequence[Tensor], layout: Layout, send: Send) -> None:
+    def _cross_on_host(self, values: Sequence[Tensor], send: Send) -> None:
         """Sends the codes with their true lengths, and again whole where a copy was damaged."""
         [capacity] = self.copies.capacities([len(values[0])])
         code = self._bytes(capacity + CODE_SLACK)[:capacity]
         send(own := Part(values[0], self._bytes(HEADER_BYTES).zero_(), code))
-        self._send_codes(own, values[1:], layout)
+        self._send_codes(own, values[1:])
         damaged = {each for i, each in enumerate(self.held) if i and self.copies.is_damaged(i)}
         failures = self.members.sum_integers([each in damaged for each in range(self.size)])
         if not any(failures):
@@ -133,9 +133,9 @@ class Delivery:
         else:
             own.header.zero_()
         again = [part if failures[each] else part[:0] for each, part in zip(self.held, values)]
-        self._send_codes(own, again[1:], layout)
+        self._send_codes(own, again[1:])
 
-    def _send_codes(self, own: Part, values: Sequence[Tensor], layout: Layout) -> None:
+    def _send_codes(self, own: Part, values: Sequence[Tensor]) -> None:
         headers = torch.zeros(self.size, HEADER_FIELDS, dtype=torch.int64, device="cpu")
         headers[self.rank] = own.header.view(torch.int64)
         headers = self.members.sum(headers)
@@ -146,9 +146,7 @@ class Delivery:
             self._exchange(own.code[: lengths[self.rank]], self.keepers.own, codes, expected)
             self.sent += lengths[self.rank] * len(self.keepers.own)
         kept_headers = (headers[each] for each in expected)
-        self.copies.receive(
-            [*map(Part, values, kept_headers, codes.split([*expected.values()]))], layout
-        )
+        self.copies.receive([*map(Part, values, kept_headers, codes.split([*expected.values()]))])
 
     def _exchange(
         self, sent: Tensor, targets: Sequence[int], received: Tensor, expected: Mapping[int, int]

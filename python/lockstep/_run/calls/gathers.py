@@ -18,6 +18,7 @@ from torch import Tensor
 from ..._base.auto_compression import EXACT, Choice
 from ..._base.torch_private import backend_of
 from ..compression import memory
+from ..compression.ranks import Ranks
 from ..distributed.context import Context
 from .budget import Budget
 from .call import BROADCAST, Call
@@ -36,14 +37,15 @@ USUAL_SHARE = 0.25  # of the bytes, until it is measured; that of bf16 weights i
 # A part is seen, and then stored. A GPU also needs a round to get the memory, and one to learn the
 # length of the code. Only in these rounds does the host wait for it.
 FILLING_ROUNDS = {"cpu": 2, "cuda": 4}
-BUDGET_PERIOD = 16  # the rounds after which the members agree on their memory again
+AGREEMENT_PERIOD = 16  # the rounds after which the hosts compare their memory and their bytes
 UNUSED = Usage([], 0, 0, False)
 
 
 class Gathers(Lane):
     def __init__(self, context: Context, channel: Channel, marks: Marks, first: Call) -> None:
         super().__init__(context, channel, marks, first)
-        self.keepers = Keepers(self.group.rank(), [context.nodes()[each] for each in self.ranks])
+        self.hosts = [context.nodes()[each] for each in self.ranks]
+        self.keepers = Keepers(self.group.rank(), self.hosts)
         is_nccl = backend_of(first.device, self.group) == "nccl"
         self.codec_device = first.device if is_nccl else self.members.device
         self.budget = Budget(context, self.codec_device)
@@ -110,29 +112,30 @@ class Gathers(Lane):
             with self._on_device():
                 copies = self._open()
             if isinstance(copies, str):
-                self.context.warn_once(f"{SETTING} is not applied, because {copies}")
-                choice.follow("none")
-                choice.stop()
-                return
+                return self._give_up(copies)
             self.delivery = Delivery(self.members, self.keepers, copies, self.codec_device)
             self.rounds_on = 0
             directory.note(
                 f"{label} sends only the changes of gathered and broadcast tensors, without loss"
             )
 
+    def _give_up(self, reason: str) -> None:
+        """Collective. Leaves all further calls to the backend."""
+        assert self.choice is not None
+        self._turn_off()
+        self.context.warn_once(f"{SETTING} is not applied, because {reason}")
+        self.choice.follow("none")
+        self.choice.stop()
+
     def _open(self) -> Copies | str:
         """Collective. Returns the copies, or why the members cannot have any."""
         device, gather = self.codec_device, self.deciders.allgather_object
         if device.type not in STAGE_BYTES:
             return "it needs NCCL, or a backend for CPUs"
-        self._agree_on_room(UNUSED)
+        if obstacle := self._agree_on_room(UNUSED, self._lack_of_memory()):
+            return obstacle
         if device.type == "cpu":
             return Copies(len(self.keepers.kept), self.room)
-        needed = 3 * min(self.largest, STAGE_BYTES["cuda"])
-        if lack := next(
-            filter(None, gather(memory.lack_of_memory(needed, memory.room_on(device)))), ""
-        ):
-            return lack
         stream = self.channel.stream_on(device)
         return open_on_gpu(self.context, self.group, self.keepers, gather, stream, self.room)
 
@@ -142,10 +145,25 @@ class Gathers(Lane):
             with self._on_device():
                 delivery.copies.close()
 
-    def _agree_on_room(self, usage: Usage) -> None:
-        """Collective. Gives each source an equal part of the memory of the fullest holder."""
+    def _lack_of_memory(self) -> str:
+        """Returns why this rank's GPU cannot deliver a piece, or ""."""
+        if self.codec_device.type != "cuda":
+            return ""
+        needed = 3 * min(self.largest, STAGE_BYTES["cuda"])
+        lack = memory.lack_of_memory(needed, memory.room_on(self.codec_device))
+        if lack or self.rounds_on:  # an earlier trial has already connected the GPUs
+            return lack
+        return Ranks(self.group, self.hosts).lack_of_shared_memory()
+
+    def _agree_on_room(self, usage: Usage, obstacle: str = "") -> str:
+        """Collective. Gives each source an equal part of the memory of the fullest holder. Returns
+        the first obstacle that a member has."""
+        if self.group in self.context.messaging:  # NCCL could match those with the lane's own
+            obstacle = "the script also sends point-to-point messages in that process group"
         own = self.budget.total_bytes(usage) // (1 + len(self.keepers.kept))
-        self.room = min(self.deciders.gather_integers(own, "room for copies"))
+        rooms, obstacles = zip(*self.deciders.allgather_object((own, obstacle)))
+        self.room = min(rooms)
+        return next(filter(None, obstacles), "")
 
     def _costs(self) -> list[dict[str, Any]]:
         values = self.values if self.codec_device.type == "cpu" else 0
@@ -165,14 +183,17 @@ class Gathers(Lane):
         measured = self.rounds_on - FILLING_ROUNDS[self.codec_device.type]
         usage = delivery.copies.usage()
         delivery.count_spills(usage.spilled_bytes)
-        if self.rounds_on % BUDGET_PERIOD == 0:
-            self._agree_on_room(usage)
+        is_due = self.rounds_on % AGREEMENT_PERIOD == 0
+        if is_due and (obstacle := self._agree_on_room(usage)):
+            self._give_up(obstacle)
+            return False
         with self._on_device():
             delivery.copies.end_round(int(measured > 0), self.room, self.budget.gpu_bytes(usage))
         if measured <= 0:
             return False
-        sent, exact = self.deciders.sum_floats([self.sent, self.exact], "changes")
-        self.share = min(max(sent / exact, 0.001), 1)  # the controller divides by it
+        if self.context.options.lossless == "auto" and (is_due or measured == 1):
+            sent, exact = self.deciders.sum_floats([self.sent, self.exact], "changes")
+            self.share = min(max(sent / exact, 0.001), 1)  # the controller divides by it
         if usage.lacks_room:
             self.context.note_once(
                 f"{SETTING} keeps as many copies as fit in half of the free memory, and sends the "

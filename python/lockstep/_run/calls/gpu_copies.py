@@ -35,13 +35,24 @@ def _kernels(device: torch.device) -> list[int | None]:
     return [each.value for each in gpu_kernels.load(device, SOURCE, KERNELS).values()]
 
 
+def looped(device: torch.device, room: int) -> Copies:
+    """Returns copies in which this GPU is its own keeper. A wrong result does not end the job."""
+    kernels, stream = _kernels(device), torch.cuda.current_stream(device).cuda_stream
+    ends = dict(enumerate(socket.socketpair()))
+    _configure(ends, CONNECT_S)
+    there, back = (each.detach() for each in ends.values())
+    copies = Copies(1, room, OnGpu(kernels, stream, [there], [back]))
+    copies.end()
+    return copies
+
+
 def _loops_back(copies: Copies, values: torch.Tensor, step: int) -> bool:
     """Sends values to this same GPU, and returns whether they arrive."""
     own = values.view(torch.uint8)
     capacity, _ = copies.capacities([len(own)] * 2)
     header, code = own.new_empty(HEADER_BYTES + capacity).split([HEADER_BYTES, capacity])
     copies.send(Part(own, header, code), Layout.of(values.dtype), step, step)
-    copies.receive([Part(result := torch.zeros_like(own), header, code)], Layout.of(values.dtype))
+    copies.receive([Part(result := torch.zeros_like(own), header, code)])
     return torch.equal(result, own)
 
 
@@ -51,17 +62,15 @@ def why_kernels_fail(device: torch.device) -> str:
     try:
         if torch.version.cuda is None:
             raise OSError("they need CUDA")
-        kernels, stream = _kernels(device), torch.cuda.current_stream(device).cuda_stream
-        there, back = (each.detach() for each in socket.socketpair())
-        copies = Copies(1, 1 << 20, OnGpu(kernels, stream, [there], [back]))
-        with contextlib.closing(copies):
-            copies.end()  # a wrong result must not end the job
+        with contextlib.closing(looped(device, 1 << 20)) as copies:
             weights = torch.arange(8320, dtype=torch.float32, device="cpu").sin()
             for step, change in enumerate([0, 0, 0, 0, 0.001]):
                 for dtype in torch.bfloat16, torch.float32:
                     if not _loops_back(copies, (weights + change).to(device, dtype), step):
                         raise OSError("their results are wrong")
                 copies.end_round(0, 1 << 20, gpu_bytes=weights.nbytes)
+            if not copies.usage().spilled_bytes:
+                raise OSError("they have found no change")
     except (OSError, AttributeError, LockstepError) as error:
         return f"the GPU's kernels do not work: {error}"
     return ""

@@ -138,6 +138,8 @@ class Interception(Observer):
             if (channel := self._channel_of(call)) is not None:
                 channel.drain()
             return call.backend()
+        if call.collective in MESSAGES and call.device.type == "cuda":
+            self.context.messaging.add(call.group)
         is_large = call.collective in SERVED and call.dense_bytes > lanes.SMALL_BYTES
         lane = self._lane_of(call) if is_large else None
         note = None if lane is None else lane.notice(call)
@@ -197,7 +199,10 @@ class Interception(Observer):
 
     def _batch(self, begins: bool, group: Any, *_: object) -> None:
         """Precedes the start or the end of a batch, whose calls go to the backend together."""
-        if not self.groups.is_own_traffic() and self.context.is_in_job(group):
+        if self.groups.is_own_traffic():
+            if begins and group in self.channels:
+                self.channels[group].drain()
+        elif self.context.is_in_job(group):
             channel = self._channel(group)
             channel.drain()
             channel.follow()

@@ -22,6 +22,8 @@ from torch import Tensor
 from ..._base.settings import without
 from .. import patches
 from ..calls.budget import MEMORY_SHARE, free_host_bytes
+from ..calls.call import scatters_by_all_reduce
+from ..calls.ledger import GRADIENTS
 from ..calls.passes import Passes
 from ..calls.sums import Sums
 from ..distributed.context import Context
@@ -50,20 +52,30 @@ FIRST_STEPS, PERIOD = 16, 16  # the ranks decide after each of the first steps, 
 IS_READ = "the script uses the gradients between two microbatches"
 
 
+def _groups_of(engine: Any) -> list[Any]:
+    """Returns the process groups of the sums. Under ZeRO-3, each parameter has its own."""
+    usual = engine.optimizer.dp_process_group
+    trained = (each for each in engine.module.parameters() if each.requires_grad)
+    groups = (getattr(each, "ds_process_group", usual) or dist.group.WORLD for each in trained)
+    return list(dict.fromkeys(groups)) or [usual]
+
+
 def why_unsuited(engine: Any, ranks: int) -> str:
     """Returns what in an engine's configuration would not give the same result, or ""."""
     optimizer, stage = engine.optimizer, engine.zero_optimization_stage()
     if not sys.modules["deepspeed"].__version__.startswith(RELEASE):
         return f"that is tested only with DeepSpeed {RELEASE}x"
     has_fp32_sums = optimizer.gradient_accumulation_dtype != optimizer.dtype
+    autocast = engine.torch_autocast_dtype() if engine.torch_autocast_enabled() else None
+    has_fp16 = torch.float16 in (optimizer.dtype, engine.communication_data_type, autocast)
+    group, *others = _groups_of(engine)
+    is_divided = others or engine.has_moe_layers or dist.get_world_size(group) < ranks
     obstacles = {
-        "a sum of fp16 gradients could overflow sooner": torch.float16
-        in (optimizer.dtype, engine.communication_data_type),
+        "a sum of fp16 gradients could overflow sooner": has_fp16,
         "the last microbatch is not declared": not engine.managed_gradient_accumulation(),
-        "the job is not only data-parallel": engine.has_moe_layers
-        or dist.get_world_size(optimizer.dp_process_group) < ranks,
-        "ZenFlow or DeepCompile handles the gradients": engine.zenflow
-        or engine.is_deepcompile_enabled(),
+        "the job is not only data-parallel": is_divided,
+        "ZenFlow handles the gradients": engine.zenflow,
+        "DeepCompile handles the gradients": engine.is_deepcompile_enabled(),
         "ZeRO-2 lets the script read its fp32 sums at any time": stage == 2 and has_fp32_sums,
     }
     return next((reason for reason, applies in obstacles.items() if applies), "")
@@ -76,10 +88,7 @@ class Deferral:
         """Collective, between two steps."""
         self.context, self.passes, self.sums = context, passes, sums
         self.engine, optimizer = weakref.proxy(engine), engine.optimizer
-        self.group, self.microbatches = (
-            optimizer.dp_process_group,
-            engine.gradient_accumulation_steps(),
-        )
+        [self.group], self.microbatches = _groups_of(engine), engine.gradient_accumulation_steps()
         members = dist.get_process_group_ranks(self.group)
         self.deciders = context.groups.connect(
             members, without("compress", context.settings_for(self.group)), name="deferral"
@@ -113,6 +122,7 @@ class Deferral:
         if is_early and self.is_on:
             with self._own_work():
                 self.gradients.add(parameter, gradient.detach())
+            self._count_saving(gradient)
             self.arguments[parameter], parameter.grad = others, None
             return None
         if parameter in held:
@@ -121,6 +131,15 @@ class Deferral:
                 gradient.data = self.gradients.take(parameter, gradient.detach())
             self.passes.show_gradient(parameter, gradient)
         return ready(parameter, *others)
+
+    def _count_saving(self, gradient: Tensor) -> None:
+        """Enters in the ledger what an exact step would send. ZeRO-2 sums with an all-reduce."""
+        if self.context.ledger.is_counting:
+            is_halved = self.engine.zero_optimization_stage() == 3 and not scatters_by_all_reduce(
+                self.group, gradient.device
+            )
+            exact, _ = self.gradients.ranks.scatter_bytes(gradient.nbytes * (1 if is_halved else 2))
+            self.context.ledger.add(GRADIENTS, "the sums of earlier microbatches", exact)
 
     def _epilogue(self, epilogue: Callable[[], None]) -> None:
         """Ends a backward pass. The last one also sums what only earlier ones have used."""
@@ -214,7 +233,7 @@ def install(context: Context, passes: Passes, sums: list[Sums]) -> None:
             return None
         if reason := why_unsuited(engine, len(context.groups.everyone)):
             _note_unused(context, reason)
-        elif context.is_in_job(engine.optimizer.dp_process_group):
+        elif context.is_in_job(_groups_of(engine)[0]):
             return Deferral(context, passes, sums, engine)
         return None
 

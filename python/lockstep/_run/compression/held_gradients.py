@@ -33,7 +33,7 @@ class HeldGradients:
     """All ranks of the group must add the same gradients in the same order."""
 
     def __init__(self, ranks: Ranks, dtype: torch.dtype) -> None:
-        """The sums have this `dtype`."""
+        """The sums have at least this precision."""
         self.ranks, self.dtype = ranks, dtype
         node = [each for each, host in enumerate(ranks.hosts) if host == ranks.hosts[ranks.rank]]
         self.stage = Stage(dict.fromkeys(node, 1), node, range(1))
@@ -53,7 +53,8 @@ class HeldGradients:
     def add(self, key: object, gradient: Tensor) -> None:
         """Collective. Adds a gradient to the node's sum, at the latest in complete()."""
         if key not in self.held:
-            chunk = gradient.new_zeros(math.ceil(gradient.numel() / self.chunks), dtype=self.dtype)
+            dtype = torch.promote_types(self.dtype, gradient.dtype)
+            chunk = gradient.new_zeros(math.ceil(gradient.numel() / self.chunks), dtype=dtype)
             self.held[key] = Held(chunk, gradient.shape, gradient.dtype)
         if self.most_chunks == 1:
             self.held[key].chunk.add_(gradient.reshape(-1))

@@ -7,6 +7,7 @@ value then crosses the link of a node only once, also if the nodes are unequal.
 
 from __future__ import annotations
 
+import functools
 import os
 import shutil
 from collections.abc import Callable, Mapping, Sequence
@@ -15,6 +16,7 @@ from typing import Any, NamedTuple
 import torch
 import torch.distributed as dist
 
+from ..._base.torch_private_dispatch import run_batch
 from ..calls.call import scatters_by_all_reduce
 
 # Without peer access, NCCL gives each direction between two GPUs two channels of 9.2 MiB.
@@ -56,18 +58,18 @@ def send_and_receive(
 ) -> None:
     """Sends each peer its share and receives into its place, in one batch of transfers."""
     rank = dist.get_rank(group)
-    transfers: list[dist.P2POp] = []
+    transfers: list[Callable[[], Any]] = []
     for peer in sorted({*shares, *places}):
         if peer == rank:
             places[peer].copy_(shares[peer])
             continue
         address = dist.get_global_rank(group, peer), group
         ways = (dist.isend, shares), (dist.irecv, places)
-        pair = [dist.P2POp(way, each[peer], *address) for way, each in ways if peer in each]
+        pair = [functools.partial(way, each[peer], *address) for way, each in ways if peer in each]
         # Under TORCH_DISTRIBUTED_DEBUG=DETAIL, PyTorch before 2.11 runs these one by one.
         transfers += pair if rank < peer else reversed(pair)
-    for work in dist.batch_isend_irecv(transfers) if transfers else ():
-        work.wait()
+    if transfers:
+        run_batch(group, next(iter({**shares, **places}.values())).device, transfers)
 
 
 class Ranks:

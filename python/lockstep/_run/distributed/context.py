@@ -3,6 +3,7 @@ whether they were applied."""
 
 from __future__ import annotations
 
+import weakref
 from dataclasses import asdict, dataclass, field
 from typing import Any, Protocol
 
@@ -65,6 +66,8 @@ class Context:
     retired_share: float | None = None  # of the last of `averages` whose group is gone
     has_gathered: bool = False  # there has been one, even if its group is gone
     host_links: dict[object, list[Any]] = field(default_factory=dict)  # see ../calls/links.py
+    # The process groups in which this rank has sent or received a message on a GPU.
+    messaging: weakref.WeakSet[Any] = field(default_factory=weakref.WeakSet)
     used_lines: set[str] = field(default_factory=set)  # of collectives.gradients
     ledger: Ledger = field(default_factory=Ledger)
     twins: Twins = field(default_factory=Twins)
