@@ -19,6 +19,9 @@ STYLES = {
     "fsdp1": ["--method=fsdp1"],
     "fsdp2": ["--method=fsdp"],
 }
+# Gloo's reduce-scatter sends twice the bytes of NCCL's. Both hosts together send this much more per
+# parameter, which the base of the shares leaves out.
+GLOO_SURPLUS = {"fsdp1": 2, "fsdp2": 4}
 RATE = 3e-4  # usual in pretraining; the size of the weights' differences depends on it
 
 
@@ -30,7 +33,7 @@ def main() -> None:
     parser.add_argument("--mbit", type=int, default=20, help="the rate of each host's link")
     parser.add_argument("--steps", type=int, default=240)
     args = parser.parse_args()
-    print("| Style | Bytes per parameter under torchrun | With auto (%) | Gap in the loss |")
+    print("| Style | Bytes per parameter under NCCL | With auto (%) | Gap in the loss |")
     for style in args.styles.split(","):
         script = [str(HERE / "char_gpt.py"), str(args.text.resolve()), *STYLES[style]]
         script += [f"--rate={RATE}", f"--steps={args.steps}", f"--untimed={args.steps // 4}"]
@@ -41,7 +44,8 @@ def main() -> None:
             )
             for mbit, settings in [(0, None), (args.mbit, ["compress.name=auto"])]
         )
-        full, share = exact["bytes_per_parameter"], auto["bytes_per_parameter"]
+        full = exact["bytes_per_parameter"] - GLOO_SURPLUS.get(style, 0)
+        share = auto["bytes_per_parameter"]
         gap = auto["loss"] - exact["loss"]
         print(f"| {style} | {full / 2:.1f} | {100 * share / full:.1f} | {gap:+.3f} |", flush=True)
 

@@ -99,6 +99,7 @@ def main() -> None:
         import peft
 
         model = peft.get_peft_model(model, peft.LoraConfig(task_type="SEQ_CLS"))
+    trained = sum(getattr(e, "ds_numel", e.numel()) for e in model.parameters() if e.requires_grad)
     samples, meter = passages(args.encoder, args.text), Meter()
     trainer = transformers.Trainer(
         model, options, train_dataset=samples[VALIDATION:], callbacks=[meter]
@@ -107,7 +108,7 @@ def main() -> None:
     logits, labels, _ = trainer.predict(samples[:VALIDATION])  # its own loss is rounded to bf16
     loss = torch.nn.functional.cross_entropy(torch.tensor(logits), torch.tensor(labels)).item()
     if trainer.is_world_process_zero():
-        print(json.dumps({"loss": loss, **meter.result()}))
+        print(json.dumps({"loss": loss, "trained": trained, **meter.result()}))
 
 
 if __name__ == "__main__":

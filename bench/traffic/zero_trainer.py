@@ -20,6 +20,9 @@ from launchers import HERE, SLOW_LINK, launch_command
 ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 VARIANTS = {"zero2": ["--stage=2"], "zero3": ["--stage=3"], "lora": ["--stage=3", "--lora"]}
 AUTO = ["compress.name=auto"]
+# Gloo's reduce-scatter sends twice the bytes of NCCL's: for ZeRO-3, one more per trained parameter,
+# microbatch and host.
+GLOO_SURPLUS = 4
 TIMED_STEPS = 4  # of torchrun on the slow link, where all steps are alike
 
 
@@ -56,14 +59,15 @@ def main() -> None:
     parser.add_argument("--output", type=Path, default=Path("runs/zero-trainer"))
     args = parser.parse_args()
     args.output.mkdir(parents=True, exist_ok=True)
-    print("| Variant | Mbit/s | MB per step: torchrun | auto | Step (s): torchrun | auto | Gap |")
+    print("| Variant | Mbit/s | MB per step: NCCL | auto | Step (s): torchrun | auto | Gap |")
     for variant in args.variants.split(","):
         exact = measure(args, variant, None, 0, args.steps)
         mbit = round(8e-6 * exact["bytes"] / (args.ratio * exact["step_s"])) if args.ratio else 0
         slow = measure(args, variant, None, mbit, TIMED_STEPS) if mbit else exact
         auto = measure(args, variant, AUTO, mbit, args.steps)
+        nccl_bytes = exact["bytes"] - (0 if variant == "zero2" else GLOO_SURPLUS * exact["trained"])
         print(
-            f"| {variant} | {mbit} | {exact['bytes'] / 1e6:.1f} | {auto['bytes'] / 1e6:.1f} | "
+            f"| {variant} | {mbit} | {nccl_bytes / 1e6:.1f} | {auto['bytes'] / 1e6:.1f} | "
             f"{slow['step_s']:.2f} | {auto['step_s']:.2f} | {auto['loss'] - exact['loss']:+.3f} |",
             flush=True,
         )

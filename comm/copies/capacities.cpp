@@ -9,7 +9,7 @@
 namespace lockstep::comm::copies {
 namespace {
 
-/// A code may be longer by 1 / kMargin. In a small GPT, that covered all steps after the warm-up.
+/// A code may be longer by 1 / kMargin. That suffices unless the learning rate is rising.
 constexpr std::int64_t kMargin = 8, kAlignment = 16;
 constexpr std::size_t kKeptEnds = 3;  // which bound the last two rounds
 

@@ -57,7 +57,7 @@ lockstep_torch_group(run.starts "run_(bundle|caches|interpreter|sites|stage|stag
 lockstep_torch_group(run.diagnosis "run_(diagnosis|lines|mistakes|patches|progress|warnings|watch)")
 lockstep_torch_group(run.traffic "run_(auto|compression|sharding)|own_compressor")
 lockstep_torch_group(run.calls "run_calls")
-lockstep_torch_group(run.contracts "run_(contracts|guards|pytorch_suite)")
+lockstep_torch_group(run.contracts "run_(contracts|deferral|guards|pytorch_suite)")
 lockstep_torch_group(run.hosts "run_(hosts|endings)")
 lockstep_torch_group(run.audit "run_(audit|gradients)|audit_rules")
 lockstep_torch_group(run.rules "run_rules.*")

@@ -115,7 +115,8 @@ def _connect(rank: int, peers: set[int], gather: Gather) -> dict[int, socket.soc
 def _configure(connections: Mapping[int, socket.socket], timeout_s: int) -> None:
     for each in connections.values():
         each.settimeout(None)
-        each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if each.family != socket.AF_UNIX:
+            each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for option in socket.SO_RCVTIMEO, socket.SO_SNDTIMEO:
             each.setsockopt(socket.SOL_SOCKET, option, TIME_VALUE.pack(timeout_s, 0))
 

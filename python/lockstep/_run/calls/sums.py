@@ -5,13 +5,11 @@ The lane observes some rounds. Once `auto` or the user has selected a compressor
 on the sites (survey.py). Each later call is sent as the site that they all expect, unless their
 ballots say otherwise (comm/lanes/site_order.h). The formats, the audit and the controller are those
 of DDP.
-
-If a compressor is likely, the first observation begins with the lane, and runs while `auto` is
-still timing the steps. Otherwise it follows the selection.
 """
 
 from __future__ import annotations
 
+import functools
 import math
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -26,16 +24,13 @@ from .call import REDUCE_SCATTER, Call
 from .channel import Channel
 from .inspector import Finding, Inspector, has_equal_rows, shape_of
 from .lane import Lane, Note
+from .observation import PERIOD, Observation
 from .passes import Passes
 from .protocol import NO_DOUBT, NO_SITE
 from .rounding import RoundedSum
 from .sites import Key, Segment, Site
 from .survey import Agreement, Survey
 
-# Observation begins within the first of these rounds, and has to see accumulators being cleared.
-BLIND_ROUNDS, RECORDED_ROUNDS = 2, 2
-# It is repeated after this many rounds, or once so many in a row have had unexpected calls.
-OBSERVING_PERIOD, FIRST_PATIENCE = 1000, 8
 LAPSE_STEPS = 2  # without a call, after which an observation stops slowing every operator
 Tally = Callable[[], Sequence[int]]  # waits for the sum of the ballots, and returns it
 
@@ -46,18 +41,15 @@ class Sums(Lane):
         self.collective = first.collective
         self.inspector = Inspector(passes, context.directory.print)
         self.average: Average | None = None
-        self.survey: Survey | None = None  # during an observation
         is_likely = context.spans_nodes(self.group) or not context.options.compression.levels
-        # The number of this round in an observation, or 0. Two steps precede the first round.
-        self.observed = BLIND_ROUNDS if is_likely else 0
-        self.next_observation = 0  # a round
-        self.patience = FIRST_PATIENCE  # doubles each time
+        self.observation = Observation(
+            functools.partial(Survey, context, self.collective), is_likely
+        )
         self.sites: dict[Key, Site] = {}
         self.rounded: list[Site] = []  # those with segments, by their numbers
         self.shape_numbers: dict[Any, int] = {}  # of the sites, by shape_of()
         self.stand_ins: dict[str, Tensor] = {}  # for the segments
-        self.usual_round = 0  # the last one without a call that all members have doubted
-        self.has_news = False  # this round has had one
+        self.has_news = False  # this round has had a call that all members have doubted
         self.values = self.site_values = 0  # in this round, and those of them that are in segments
         self.last = torch.empty(0)  # has the type and the device of the latest call
         self.last_step = -math.inf  # that of the latest call that may have had gradients
@@ -66,7 +58,7 @@ class Sums(Lane):
     @property
     def is_observing(self) -> bool:
         """Returns whether an observation is running. It lapses if the calls of the lane stop."""
-        return self.observed > 0 and self.marks.steps - self.last_step <= LAPSE_STEPS
+        return self.observation.is_running and self.marks.steps - self.last_step <= LAPSE_STEPS
 
     @property
     def is_on(self) -> bool:
@@ -81,7 +73,7 @@ class Sums(Lane):
         self.average.levels.overlaps = False
         self.choice = self.average.choice
         self.choice.announce = self._announce
-        self._continue_observation()
+        self.observation.advance()
 
     def close(self) -> None:
         if self.average is not None:
@@ -104,37 +96,28 @@ class Sums(Lane):
     def end_round(self) -> int:
         """Collective. Ends the controller's step. With a compressor, it advances the observation,
         and creates the exchange once the sites are agreed. Returns the rounds to skip."""
-        average = self.average
+        average, observation = self.average, self.observation
         assert average is not None
         self._end_step_of(average)
-        self.usual_round = self.usual_round if self.has_news else self.rounds
+        if not self.has_news:
+            observation.usual_round = self.rounds
         self.has_news, self.values, self.site_values = False, 0, 0
-        self._continue_observation()
+        observation.advance()
         if not average.intended.label:
             if average.choice.is_settled:
-                self.observed, self.survey = 0, None
+                observation.cancel()
             return 0 if average.twin else self.rounds_to_skip()
-        if self.survey is not None and not self.observed:
-            self._adopt(self.survey.agree(self.members), average)
+        if (survey := observation.take_complete(self.rounds)) is None:
+            observation.begin_if_due(self.rounds)
+        else:
+            self._adopt(survey.agree(self.members), average)
             if not self.rounded:
                 self._release()
-                self.next_observation = 0
-                return OBSERVING_PERIOD
-        elif not self.observed and self._is_observation_due():
-            self._observe_next_round()
+                observation.next_round = 0  # once the lane wakes again
+                return PERIOD
         if self.rounded and average.plan.label and average.exchange is None:
             self._create(average)
         return 0
-
-    def _continue_observation(self) -> None:
-        if self.observed == BLIND_ROUNDS + RECORDED_ROUNDS:
-            self.observed = 0  # the survey is complete
-        elif self.observed:
-            self._observe_next_round()
-
-    def _observe_next_round(self) -> None:
-        self.survey = self.survey or Survey(self.context, self.collective)
-        self.observed += 1
 
     def _end_step_of(self, average: Average) -> None:
         """Collective. Until they are observed, all values may be gradients. With accumulation, a
@@ -145,17 +128,8 @@ class Sums(Lane):
         average.levels.is_leading = average is self.context.leading_average()
         average.end_step({**self.stand_ins, "other values": rest[0] if known else rest}, {})
 
-    def _is_observation_due(self) -> bool:
-        """Returns whether to observe again: at `next_observation`, or sooner after unexpected calls
-        in `patience` rounds in a row."""
-        if self.rounds - self.usual_round >= self.patience:
-            self.next_observation, self.patience = 0, 2 * self.patience
-        return self.rounds >= self.next_observation
-
     def _adopt(self, agreement: Agreement, average: Average) -> None:
-        """Ends an observation, and expects the agreed sites from the next call on."""
-        self.survey, self.usual_round = None, self.rounds
-        self.next_observation = self.rounds + OBSERVING_PERIOD
+        """Expects the agreed sites from the next call on."""
         earlier = [each.segments for each in self.rounded]
         self.sites = agreement.sites
         self.rounded = [each for each in self.sites.values() if each.segments]
@@ -200,7 +174,7 @@ class Sums(Lane):
         """Until its witnesses have seen a pass, only the observation can confirm a new site."""
         key, gradients = self.inspector.key_of(call), {}
         site = self.sites.get(key) if self.is_on else None
-        if self.observed >= BLIND_ROUNDS or site is None or not site.is_armed:
+        if self.observation.can_trace or site is None or not site.is_armed:
             least = max(self.context.options.compression.min_elements, 1)
             gradients = self.inspector.gradients(call, least) or {}
         if site is not None and site.segments and not self.inspector.confirms(site, call):
@@ -233,8 +207,8 @@ class Sums(Lane):
         average.add_transfer(*call.tensors)
         if note.finding is None:
             return False
-        if self.survey is not None and self.observed > BLIND_ROUNDS:
-            self.survey.record(note.finding.key, note.finding.gradients)
+        if (survey := self.observation.recording) is not None:
+            survey.record(note.finding.key, note.finding.gradients)
         if not average.intended.label:
             return False
         shape = self.shape_numbers.get(shape_of(call), -1)
