@@ -34,6 +34,7 @@ from .distributed import backend, ddp, gpu_setup, rendezvous
 from .distributed.context import Context
 from .distributed.groups import Groups
 from .frozen import use as frozen
+from .hosts.carrier import calm_gloo_threads
 from .nonfinite.watch import Watch
 from .observers import Observers
 from .progress import framework_steps
@@ -224,6 +225,7 @@ class Launcher:
         self.directory.step = step
         if step == 1:
             self.startup.after_first_step()
+            calm_gloo_threads()
         if not self.groups.own_loop:
             self.groups.own_loop = job.has_optimizers()
         self.observers.after_step(step, optimizer)

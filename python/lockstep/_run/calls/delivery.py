@@ -19,7 +19,7 @@ from .members import Members
 
 # A delivery takes up to three times this memory. A GPU needs large pieces to keep its link busy.
 STAGE_BYTES = {"cpu": 16 << 20, "cuda": 64 << 20}
-HEADER_FIELDS, LENGTH_FIELD = HEADER_BYTES // 8, 1
+LENGTH_FIELD = 1  # of a Header, as int64
 Send = Callable[[Part], None]  # writes the message of this rank's part
 
 
@@ -124,7 +124,8 @@ class Delivery:
         send(own := Part(values[0], self._bytes(HEADER_BYTES).zero_(), code))
         self._send_codes(own, values[1:])
         damaged = {each for i, each in enumerate(self.held) if i and self.copies.is_damaged(i)}
-        failures = self.members.sum_integers([each in damaged for each in range(self.size)])
+        flags = torch.tensor([each in damaged for each in range(self.size)], device="cpu")
+        failures = self.members.gather_rows(flags.view(torch.uint8)).any(0).tolist()
         if not any(failures):
             return
         self.repairs += 1
@@ -136,9 +137,7 @@ class Delivery:
         self._send_codes(own, again[1:])
 
     def _send_codes(self, own: Part, values: Sequence[Tensor]) -> None:
-        headers = torch.zeros(self.size, HEADER_FIELDS, dtype=torch.int64, device="cpu")
-        headers[self.rank] = own.header.view(torch.int64)
-        headers = self.members.sum(headers)
+        headers = self.members.gather_rows(own.header.view(torch.int64))
         lengths = headers[:, LENGTH_FIELD].tolist()
         expected = {each: lengths[each] for each in self.keepers.kept}
         codes = self._bytes(sum(expected.values()) + CODE_SLACK)[:-CODE_SLACK]

@@ -36,17 +36,17 @@ class Members:
     def prepare_for_thread(self) -> None:
         """Does nothing, because any thread may use a process group."""
 
-    def sum(self, values: Tensor) -> Tensor:
+    def _sum(self, values: Tensor) -> Tensor:
         sums = values.to(self.device)
         with unprofiled():  # a profile would count it as a call of the script
             dist.all_reduce(sums, group=self.group)
         return sums.cpu()
 
     def sum_integers(self, values: Sequence[int]) -> list[int]:
-        return self.sum(torch.tensor(values, dtype=torch.int64, device="cpu")).tolist()
+        return self._sum(torch.tensor(values, dtype=torch.int64, device="cpu")).tolist()
 
     def sum_floats(self, values: Sequence[float], tag: str) -> Sequence[float]:
-        return self.sum(torch.tensor(values, dtype=torch.float64, device="cpu")).tolist()
+        return self._sum(torch.tensor(values, dtype=torch.float64, device="cpu")).tolist()
 
     def start_sum(self, buffer: Buffer) -> Callable[[], None]:
         """Starts to sum float32 values in place, and returns the function that waits for them."""
@@ -66,6 +66,13 @@ class Members:
         wait()
         with torch.inference_mode():  # either may stem from an evaluation
             values.copy_(sums)
+
+    def gather_rows(self, own: Tensor) -> Tensor:
+        """Returns a small tensor of each member, in rows. Unlike Gloo's ring, it takes one hop."""
+        rows = own.new_empty(self.place.size, *own.shape)
+        with unprofiled():
+            dist.all_to_all_single(rows, own.expand_as(rows).contiguous(), group=self.group)
+        return rows
 
     def gather_integers(self, value: int, tag: str) -> list[int]:
         rank, size = self.place[:2]

@@ -76,9 +76,8 @@ def _witness_of(loss: torch.Tensor) -> torch.Tensor | None:
         node: Any = pending.pop()
         for source, _ in getattr(node, "next_functions", ()):
             if isinstance(leaf := getattr(source, "variable", None), torch.nn.Parameter):
-                uses.append(
-                    (leaf.numel() > LARGEST_WITNESS, torch_private.creation_order(node), leaf)
-                )
+                size = getattr(leaf, "ds_numel", leaf.numel())  # ZeRO-3 has emptied it
+                uses.append((size > LARGEST_WITNESS, torch_private.creation_order(node), leaf))
             elif source not in seen:
                 seen.add(source)
                 pending.append(source)
