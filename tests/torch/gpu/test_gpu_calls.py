@@ -72,6 +72,31 @@ def test_the_weights_and_the_gradients_of_fsdp1_shrink(scripts):
     assert shares["weights"] < 0.3 and shares["gradients"] < 0.3, scripts.log
 
 
+def test_the_temporary_input_of_a_small_call_outlasts_a_later_large_one(scripts):
+    scripts.write(
+        """
+        import torch, torch.distributed as dist, simulated_gpu as gpu
+        gpu.configure(order=gpu.DEFERRED)
+        dist.init_process_group("nccl")
+        torch.cuda.set_device(rank := dist.get_rank())
+        optimizer = torch.optim.SGD([torch.nn.Parameter(torch.ones(1, device="cuda"))], lr=0)
+        results = [torch.zeros(2, size, device="cuda") for size in (8, 4096) * 3]
+        for step in range(8):
+            works = [
+                dist.all_gather_into_tensor(each.view(-1), torch.full_like(each[0], step + i), async_op=True)
+                for i, each in enumerate(results)
+            ]
+            reused = [torch.zeros(8, device="cuda") for _ in range(9)]
+            torch.cuda.current_stream().synchronize()
+            for i, (work, each) in enumerate(zip(works, results)):
+                work.wait()
+                assert (each == step + i).all(), (step, i)
+            optimizer.step()
+        """
+    )
+    assert "sends only the changes" in scripts.run(*LOSSLESS, ranks=2)
+
+
 def test_a_wait_for_a_later_call_covers_the_earlier_ones(scripts):
     scripts.write(START.format(order="DEFERRED"))
     settings = "debug.link=100Mbit,1us", "compress.name=int8", "collectives.lossless=true"

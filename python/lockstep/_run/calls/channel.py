@@ -118,7 +118,9 @@ class Channel:
         self._stream_for(call).wait_stream(caller)
         with torch.cuda.stream(self.stream):
             if self.backend_work is not None:
-                self.backend_work.wait()
+                # The Work's own wait() would free its input, which the caller's stream could then
+                # overwrite before NCCL has read it.
+                self.backend_work.get_future().wait()
             self.backend_work, self.is_ahead = None, True
             yield
         if not call.is_async:
