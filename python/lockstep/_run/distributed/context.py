@@ -109,14 +109,17 @@ class Context:
         if self.ledger.has_reported:
             shares = [self.ledger.share()]
         fields = {**self.ledger.summary(), **({"compressed_share": shares[-1]} if shares else {})}
-        # Ranks with other shards have audits of their own.
+        return {**fields, **self._audit_fields()}
+
+    def _audit_fields(self) -> dict[str, object]:
+        """Collective. Joins the findings of all ranks, since each audits its own shards."""
         has_news = self.findings.flagged or self.findings.failure
         for other in filter(
             None, self.groups.world.allgather_object(self.findings if has_news else None)
         ):
             self.findings.merge(other)
         audit = {key: value for key, value in asdict(self.findings).items() if key != "level"}
-        return {**fields, "audit": audit} if self.findings.steps else fields
+        return {"audit": audit} if self.findings.steps else {}
 
     def _finish_all(self) -> list[float]:
         return [each.finish() for each in list(self.averages)]

@@ -100,21 +100,30 @@ def _for_microbatches(context: Context, parameters: list[Any]) -> list[str]:
     return [f"each step sums its gradients {passes} times: {remedy}"]
 
 
-def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -> str:
-    """Returns clauses for the remedy, or an empty string. `parameters` are the optimizer's."""
-    is_on_gpu = any(each.is_cuda for each in parameters)
-    advice, kinds = [], [*context.ledger.by_kind()] or [GRADIENTS]
+def _for_style(
+    context: Context, parameters: list[Any], has_plain_ddp: bool, is_on_gpu: bool
+) -> list[str]:
+    """Returns the advice for the way in which this script distributes its training."""
     if rule := next(iter(rules()), None):
-        advice = _for_rule(rule, bool(context.options.compression.label), is_on_gpu)
-    elif has_plain_ddp and kinds[0] == GRADIENTS:
+        return _for_rule(rule, bool(context.options.compression.label), is_on_gpu)
+    advice, kinds = [], [*context.ledger.by_kind()] or [GRADIENTS]
+    if has_plain_ddp and kinds[0] == GRADIENTS:
         advice = _for_ddp(context, is_on_gpu, takes_rule=WEIGHTS not in kinds)
     elif sharded := [each for each in parameters if hasattr(each, "device_mesh")]:
         advice = _for_fsdp(context, sharded)
     elif context.ledger.entries:
         advice = _for_largest_kind(context, kinds[0])
-    if not (rule or ddp.sources):  # the verdict itself names no_sync() for DDP
+    if not ddp.sources:  # the verdict itself names no_sync() for DDP
         advice += _for_microbatches(context, parameters)
-    if context.ledger.entries and not (has_plain_ddp and kinds == [GRADIENTS]):
+    return advice
+
+
+def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -> str:
+    """Returns clauses for the remedy, or an empty string. `parameters` are the optimizer's."""
+    is_on_gpu = any(each.is_cuda for each in parameters)
+    advice = _for_style(context, parameters, has_plain_ddp, is_on_gpu)
+    is_only_ddp = has_plain_ddp and [*context.ledger.by_kind()] == [GRADIENTS]
+    if context.ledger.entries and not is_only_ddp:
         advice.insert(0, f"a step sends {context.ledger.text()}")
     if is_on_gpu and len(set(context.groups.hosts)) > 1:
         advice.append(nccl_sockets.ADVICE)
