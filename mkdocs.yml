@@ -50,6 +50,7 @@ nav:
       - guides/scripts.md
       - guides/resuming-scripts.md
       - guides/less-traffic.md
+      - guides/launchers.md
       - guides/own-loop.md
   - Train a model:
       - guides/tutorial-net.md

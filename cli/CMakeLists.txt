@@ -25,6 +25,7 @@ lockstep_library(
           recipe.cpp
           report.cpp
           run.cpp
+          run_settings.cpp
           scale/scale.cpp
           scale/scale_arguments.cpp
           scale/scale_choice.cpp

@@ -19,6 +19,7 @@
 #include "cli/command.h"
 #include "cli/installation.h"
 #include "cli/recipe.h"
+#include "cli/run_settings.h"
 #include "cli/version.h"
 #include "comm/collectives.h"
 #include "comm/transport/rank_loss.h"
@@ -182,6 +183,18 @@ void allow_more_files() {
   ::setrlimit(RLIMIT_NOFILE, &allowed);
 }
 
+/// Only scripts take the variable. In a study, it would also change the runs that the others are compared
+/// with.
+void withhold_settings_variable(const Command& command, const Context& context) {
+  if (&command == &kRun || &command == &kSlurm || environment_variable(kSettingsVariable) == nullptr) return;
+  const bool trains =
+      &command == &kTrain || &command == &kScale || &command == &kCheck || &command == &kBench;
+  if (trains && context.rank() == 0)
+    std::fprintf(stderr, "lockstep: warning: `lockstep %s` ignores the variable %s; use --set\n",
+                 std::string(command.name).c_str(), kSettingsVariable);
+  ::unsetenv(kSettingsVariable);
+}
+
 int run(const Command& command, Context& context) {
   allow_more_files();
   try {
@@ -236,8 +249,10 @@ int dispatch(int argc, char** argv) {
     if (command.name == name) return run(command, context);
   std::vector<std::string> names;
   for (const Command* command : kCommands) {
-    if (command->name == name) return run(*command, context);
     names.emplace_back(command->name);
+    if (command->name != name) continue;
+    withhold_settings_variable(*command, context);
+    return run(*command, context);
   }
   const std::string meant = nearest(name, names);
   std::fprintf(stderr, "lockstep: unknown command '%s'%s\n", name.c_str(),

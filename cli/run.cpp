@@ -21,6 +21,7 @@
 #include "cli/loop_rule.h"
 #include "cli/ranks/container_option.h"
 #include "cli/ranks/ranks_option.h"
+#include "cli/run_settings.h"
 #include "comm/worlds.h"
 #include "core/system/gpu_inventory.h"
 #include "core/system/signals.h"
@@ -32,7 +33,6 @@
 #include "launch/script/run_arguments.h"
 #include "launch/script/script_command.h"
 #include "slurm/job.h"
-#include "trainer/setup/convergence.h"
 #include "trainer/setup/parts.h"
 
 namespace lockstep::cli {
@@ -96,6 +96,16 @@ std::vector<std::string> with_torchrun_variables(std::vector<std::string> argume
   const std::vector<std::string> options = launch::options_from_variables();
   arguments.insert(arguments.begin(), options.begin(), options.end());
   return arguments;
+}
+
+/// The settings of the variable come first, so that --set overrides them.
+std::vector<std::string> with_settings_variable(const std::vector<std::string>& options) {
+  const char* const text = environment_variable(kSettingsVariable);
+  std::vector<std::string> joined{"run"};
+  for (const std::string& setting : settings_in(text == nullptr ? "" : text))
+    joined.push_back("--set=" + setting);
+  joined.insert(joined.end(), options.begin(), options.end());
+  return joined;
 }
 
 /// python/lockstep/_run/hosts/agent.py sets it for its ranks.
@@ -202,7 +212,7 @@ void check_gpus() {
 
 /// The fields of Options in python/lockstep/_run/options.py.
 nlohmann::json script_run_options(const cxxopts::ParseResult& words, const launch::ScriptCommand& command) {
-  const Config config = launch::with_script_settings(default_loop_config(), overrides_of(words));
+  nlohmann::json options = script_settings(overrides_of(words));
   const std::int64_t steps = words.count("steps") > 0 ? words["steps"].as<std::int64_t>() : 0;
   if (words.count("steps") > 0 && steps < 1)
     throw Error(Fault::config, "--steps must be at least 1", "omit it to run the whole script");
@@ -220,36 +230,22 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const launc
     throw Error(Fault::config, "--measure cannot be '" + measure + "'", "use on or off");
   launch::check_stage(path_word(words, "stage"), command.words());
   const launch::RestartAdvice advice(command, ".");
-  const comm::LinkSimulation simulation = trainer::link_simulation(config);
-  return {{"name", command.name()},
-          {"run_directory", path_word(words, "run-dir")},
-          {"settings", launch::without_presets(default_loop_config(), overrides_of(words))},
-          {"typed", overrides_of(words)},
-          {"shards_within_nodes", config.section("fsdp").boolean("within_nodes")},
-          {"gradient_lines", config.section("collectives").texts("gradients")},
-          {"lossless", config.section("collectives").text("lossless")},
-          {"compression", launch::compression_plan(config)},
-          {"simulated_link", simulation.link.empty() ? "" : simulation.text()},
-          {"ranks_per_link", simulation.ranks_per_node},
-          {"deadline_s", config.section("run").real("deadline_s")},
-          {"memory_gib", config.section("run").real("memory_gib")},
-          {"memory_stop", config.section("run").boolean("memory_stop")},
-          {"steps", steps},
-          {"on_nonfinite", config.section("run").text("on_nonfinite")},
-          {"cpu_backend", backend},
-          {"checkpoints", path_word(words, "checkpoints")},
-          {"on_restart", advice.adapted(on_restart)},
-          {"start_from", path_word(words, "start-from")},
-          {"stage", path_word(words, "stage")},
-          {"stage_python", words["stage-python"].as<bool>()},
-          {"measures", measure == "on"},
-          {"suggestion", advice.suggestion()},
-          {"tensorboard", !config.section("run").texts("sinks").empty()},
-          {"hides_cuda", environment_variable(comm::kUcxModulesVariable) == nullptr},
-          {"accelerator", may_have_accelerator()},
-          {"preset_note", trainer::lossy_preset_note(config)},
-          {"trial_seed", words["trial"].as<std::int64_t>()},
-          {"redirect_library", words.count("trial") > 0 ? redirect_library() : ""}};
+  options.update({{"name", command.name()},
+                  {"run_directory", path_word(words, "run-dir")},
+                  {"steps", steps},
+                  {"cpu_backend", backend},
+                  {"checkpoints", path_word(words, "checkpoints")},
+                  {"on_restart", advice.adapted(on_restart)},
+                  {"start_from", path_word(words, "start-from")},
+                  {"stage", path_word(words, "stage")},
+                  {"stage_python", words["stage-python"].as<bool>()},
+                  {"measures", measure == "on"},
+                  {"suggestion", advice.suggestion()},
+                  {"hides_cuda", environment_variable(comm::kUcxModulesVariable) == nullptr},
+                  {"accelerator", may_have_accelerator()},
+                  {"trial_seed", words["trial"].as<std::int64_t>()},
+                  {"redirect_library", words.count("trial") > 0 ? redirect_library() : ""}});
+  return options;
 }
 
 void set_python_variables(const cxxopts::ParseResult& words) {
@@ -268,10 +264,9 @@ ContainerNeeds container_needs(const cxxopts::ParseResult& words, const launch::
 }
 
 int run_script(Context& context) {
-  launch::RunArguments given = launch::split_run_arguments(
+  const launch::RunArguments given = launch::split_run_arguments(
       with_torchrun_variables({context.argv() + 1, context.argv() + context.argc()}));
-  given.options.insert(given.options.begin(), "run");
-  const auto words = parse_arguments(script_run_usage(), given.options);
+  const auto words = parse_arguments(script_run_usage(), with_settings_variable(given.options));
   if (!words) return 0;
   const launch::ScriptCommand command(given.command);
   std::optional<launch::RankRequest> request = script_ranks(*words, given);
@@ -309,6 +304,7 @@ int run_script(Context& context) {
   ::setenv(comm::kUcxModulesVariable, comm::kUcxModulesWithoutCuda, 0);
   context.begin_run(path_word(*words, "run-dir"));
   set_python_variables(*words);
+  ::unsetenv(kSettingsVariable);  // or this rank would also attach
   exec_python({.python = path_word(*words, "python"),
                .setting = "--python",
                .arguments = arguments,

@@ -48,6 +48,7 @@ lockstep_library(
           failure/stacks.cpp
           failure/survey.cpp
           failure/symbols.cpp
+          ledger/run_traffic.cpp
           ledger/step_traffic.cpp
           ledger/traffic_ledger.cpp
           link_text.cpp

@@ -8,6 +8,7 @@
 #include <set>
 
 #include "analysis/report/stored_run.h"
+#include "comm/ledger/step_traffic.h"
 #include "core/error.h"
 #include "job/files/run_file_names.h"
 #include "job/report/run_files.h"
@@ -91,12 +92,24 @@ void add_target(const RunSummary::Target& target, RunRecord& run) {
   run.results["seconds to " + target.until] = seconds;
 }
 
+void add_totals(const RunSummary::Totals& totals, RunRecord& run) {
+  const auto sent = static_cast<double>(totals.sent_bytes), exact = static_cast<double>(totals.exact_bytes);
+  add_fact("bytes sent in the whole run, % of an exact one", fmt::format("{:.3g}", 100 * sent / exact), run);
+  add_fact("bytes sent in the whole run",
+           fmt::format("{} instead of {}", comm::traffic_amount(sent), comm::traffic_amount(exact)), run);
+  if (totals.steady_steps > 0)
+    add_fact("bytes sent in the last quarter, % of exact steps",
+             fmt::format("{:.3g}", 100 * totals.steady_share), run);
+  if (totals.saved_s) add_fact("time saved (an estimate), s", fmt::format("{:.1f}", *totals.saved_s), run);
+}
+
 void add_compression(const RunSummary& summary, RunRecord& run) {
-  if (summary.compressed_share)
-    add_fact("bytes sent, % of uncompressed",
-             fmt::format("{:.3g}{}", 100 * *summary.compressed_share,
-                         run.of_script && run.last_step > real(summary.steps) ? " in the last launch" : ""),
-             run);
+  if (summary.totals)
+    add_totals(*summary.totals, run);
+  else if (summary.compressed_share)
+    add_fact(run.of_script ? "bytes sent in one of the last steps, % of uncompressed"
+                           : "bytes sent, % of uncompressed",
+             fmt::format("{:.3g}", 100 * *summary.compressed_share), run);
   if (const auto& levels = run.levels.empty() ? summary.compression_levels : run.levels; !levels.empty())
     add_fact("compress.name=auto", trainer::levels_text(levels), run);
   if (!summary.audit) return;

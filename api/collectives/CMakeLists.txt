@@ -12,4 +12,5 @@ lockstep_sources(
           script_lanes.cpp
           script_ledger.cpp
           script_settings.cpp
+          script_totals.cpp
   LINKS MPI::MPI_CXX nlohmann_json::nlohmann_json)

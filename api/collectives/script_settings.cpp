@@ -5,6 +5,7 @@
 #include "api/call.h"
 #include "api/collectives/communicator.h"
 #include "cli/loop_rule.h"
+#include "cli/run_settings.h"
 #include "comm/compress/own.h"
 #include "comm/traffic_log.h"
 #include "launch/script/loop_settings.h"
@@ -62,6 +63,11 @@ extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks
       if (each.key.starts_with("sync.") && !each.is_default) answer["unused"][each.key] = each.note();
     reply_with(answer, json);
   });
+}
+
+/// For a rank that attaches. Checks the value of the variable LOCKSTEP, and returns fields of its Options.
+extern "C" int lockstep_private_attached_settings(const char* text, const char** json) {
+  return guarded([&] { reply_with(cli::attached_settings(text), json); });
 }
 
 /// For the Python package: see comm/compress/own.h and comm/traffic_log.h.

@@ -8,17 +8,13 @@
 #include <cmath>
 
 namespace lockstep::comm {
-namespace {
 
-/// Returns a text such as "1.23 MB".
 std::string traffic_amount(double bytes) {
   constexpr std::array kTrafficUnits{"bytes", "kB", "MB", "GB"};
   const auto thousands = static_cast<std::size_t>(std::log10(std::max(bytes, 1.0)) / 3);
   const std::size_t unit = std::min(thousands, kTrafficUnits.size() - 1);
   return fmt::format("{:.3g} {}", bytes / std::pow(1000, unit), kTrafficUnits.at(unit));
 }
-
-}  // namespace
 
 StepTraffic::StepTraffic(std::vector<SourceTraffic> sources) : sources_(std::move(sources)) {
   std::ranges::stable_sort(sources_, std::ranges::greater(), &SourceTraffic::sent_bytes);

@@ -13,6 +13,9 @@ namespace lockstep::comm {
 /// This share of the bytes is not worth a word. python/lockstep/_run/calls/ledger.py repeats it.
 inline constexpr double kNegligibleTraffic = 0.02;
 
+/// Returns a text such as "1.23 MB".
+[[nodiscard]] std::string traffic_amount(double bytes);
+
 struct SourceTraffic {
   std::string kind;
   std::string source;

@@ -35,6 +35,10 @@ static void list_fields(JsonFields& field, RunSummary::Audit& self) {
   LOCKSTEP_FIELDS(steps, error_shares, lost_weights, failure);
 }
 
+static void list_fields(JsonFields& field, RunSummary::Totals& self) {
+  LOCKSTEP_FIELDS(exact_bytes, sent_bytes, steady_steps, steady_share, saved_s);
+}
+
 static void list_fields(JsonFields& field, RunFacts& self) {
   LOCKSTEP_FIELDS(ranks, model, parameters, data, device, compressor, global_batch, microbatch,
                   steps_per_epoch);
@@ -59,6 +63,7 @@ void list_fields(JsonFields& field, RunSummary& self) {
   field.when(self.noise_scale.has_value(), "noise_scale", self.noise_scale);
   field.when(self.compressed_share.has_value(), "compressed_share", self.compressed_share);
   field.when(!self.compression_levels.empty(), "compression_levels", self.compression_levels);
+  field.when(self.totals.has_value(), "totals", self.totals);
   field.when(self.audit.has_value(), "audit", self.audit);
   field.when(!self.unused_settings.empty(), "unused_settings", self.unused_settings);
 }

@@ -43,9 +43,17 @@ struct RunSummary {
     std::string failure;
   };
 
+  /// The bytes of all launches of a script, from comm/ledger/run_traffic.h.
+  struct Totals {
+    std::int64_t exact_bytes = 0, sent_bytes = 0, steady_steps = 0;
+    double steady_share = 1;
+    std::optional<double> saved_s;
+  };
+
   std::string status;
   std::int64_t steps = -1, samples = -1;
   std::optional<Audit> audit;
+  std::optional<Totals> totals;
   RunFacts facts = {.ranks = -1, .parameters = -1};
   std::optional<double> final_train_loss, noise_scale, compressed_share;
   CompressionLevels compression_levels;

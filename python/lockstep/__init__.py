@@ -35,6 +35,7 @@ from ._loop.queries import (
     nccl_built,
     rocm_built,
 )
+from ._run.attached.arming import attach
 
 _old_paths.install()
 
@@ -133,6 +134,7 @@ __all__ = [
     "allreduce_async_",
     "alltoall",
     "alltoall_async",
+    "attach",
     "barrier",
     "broadcast",
     "broadcast_",

@@ -4,6 +4,7 @@
 #include <atomic>
 #include <thread>
 
+#include "comm/ledger/run_traffic.h"
 #include "comm/ledger/traffic_ledger.h"
 
 namespace lockstep::comm::ledger_test {
@@ -176,6 +177,66 @@ TEST(StepTraffic, a_source_is_the_only_one_if_the_others_are_negligible) {
   EXPECT_TRUE(StepTraffic({}).is_only("a"));
   EXPECT_TRUE(StepTraffic({{"gradients", "a", 0, 99}, {"other", "b", 0, 1}}).is_only("a"));
   EXPECT_FALSE(StepTraffic({{"gradients", "a", 0, 97}, {"other", "b", 0, 3}}).is_only("a"));
+}
+
+/// A run whose steps compute for 0.1 s, on a link of 1,000 bytes per second.
+class TimedRun {
+ public:
+  explicit TimedRun(const TrafficTotals& earlier = {}) : traffic_(earlier) {}
+
+  void make_steps(int count, double sent_bytes, double further_s = 0) {
+    for (int each = 0; each < count; ++each) {
+      traffic_.add(1000, sent_bytes);
+      traffic_.end_step();
+      traffic_.set_duration(++step_, 0.1 + sent_bytes / 1000 + further_s);
+    }
+  }
+  [[nodiscard]] TrafficTotals totals() const { return traffic_.totals(); }
+
+ private:
+  RunTraffic traffic_;
+  std::int64_t step_ = 0;
+};
+
+TEST(RunTraffic, the_time_saved_ignores_the_start_and_evaluations) {
+  TimedRun run;
+  run.make_steps(2, 1000, 30);
+  run.make_steps(3, 1000);
+  run.make_steps(1, 250, 60);
+  run.make_steps(94, 250);
+  const TrafficTotals totals = run.totals();
+  EXPECT_NEAR(totals.saved_s.value_or(0), 95 * 0.75, 1e-9);
+  EXPECT_EQ(totals.text(),
+            "sent 28.8 kB instead of 100 kB (28.8 %), and 25 % in the last 25 steps; that has saved an "
+            "estimated 71.2 s");
+}
+
+TEST(RunTraffic, slower_steps_are_reported_as_a_cost) {
+  TimedRun run;
+  run.make_steps(8, 1000);
+  run.make_steps(10, 500, 1.5);
+  EXPECT_TRUE(run.totals().text().ends_with("that has cost an estimated 10.0 s"));
+}
+
+TEST(RunTraffic, a_resumed_launch_continues_the_totals_and_the_estimate) {
+  TimedRun first;
+  first.make_steps(5000, 250);
+  EXPECT_TRUE(first.totals().text().ends_with("no exact step was timed for comparison"));
+  TimedRun second(first.totals());
+  second.make_steps(4, 1000);
+  second.make_steps(10, 250);
+  TimedRun third(second.totals());
+  third.make_steps(10, 250);
+  EXPECT_EQ(third.totals().exact_bytes, 5024 * 1000);
+  EXPECT_NEAR(third.totals().saved_s.value_or(0), 5020 * 0.75, 1e-6);
+}
+
+TEST(RunTraffic, an_exact_run_claims_nothing) {
+  TimedRun run;
+  run.make_steps(1, 1500);  // with a probe
+  run.make_steps(9, 1000);
+  EXPECT_EQ(run.totals().text(), "sent 10.5 kB, where an exact run sends 10 kB");
+  EXPECT_FALSE(run.totals().saved_s.has_value());
 }
 
 }  // namespace

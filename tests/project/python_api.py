@@ -81,7 +81,7 @@ TOPICS = [
     )),
     ("Scripts", (
         "A script that uses `torch.distributed` can call these functions."
-    ), "should_stop saved log_validation"),
+    ), "attach should_stop saved log_validation"),
     ("Training", "See also [how the optimizer behaves](python.md#distributedoptimizer).", (
         "DistributedOptimizer broadcast_parameters broadcast_optimizer_state SyncBatchNorm"
     )),

@@ -151,7 +151,7 @@ def test_workers_with_their_own_port_serve_their_own_store(scripts, start):
             mp.{start}
         """
     )
-    assert "the worker has a group" in scripts.run() and "not supervised" in scripts.warnings()[0]
+    assert "the worker has a group" in scripts.run() and not scripts.warnings()
 
 
 @pytest.mark.skipif(not HAS_BACKEND, reason="needs Lockstep's backend")

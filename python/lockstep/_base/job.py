@@ -99,7 +99,7 @@ def host_name() -> str:
 
 def abort(exit_code: int) -> NoReturn:
     """Ends all ranks at once."""
-    if hosts is not None:
+    if hosts is not None and hosts.lifeline is not None:
         hosts.lifeline.announce(exit_code)
     library().lockstep_comm_abort(exit_code)
     raise AssertionError("lockstep_comm_abort() has returned")

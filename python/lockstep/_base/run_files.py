@@ -22,6 +22,8 @@ OUTER_STATE_FILE = ".outer-state"  # that of a synchronisation rule at the last 
 COMPRESSORS_FILE = ".compressors.json"  # those that compress.name=auto has selected
 STOPPED_COMPRESSORS_FILE = ".stopped-compressors.json"  # that file after a graceful stop
 COMPRESSOR_STATE_FILE = ".compressor-state-{}"  # that of a rank's own compressor at the last stop
+TOTALS_FILE = ".totals.json"  # the bytes of all launches so far
+ATTACHED_RUN_PREFIX = "ranks-"  # the run directory of ranks that the script has started itself
 REPEATED_FILE = ".repeated"  # a Slurm job gives up if it exists
 
 # These files hold the code of a run, as it was submitted.

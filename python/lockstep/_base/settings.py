@@ -9,6 +9,7 @@ from ctypes import c_char_p
 from typing import TypeVar
 
 T = TypeVar("T")
+VARIABLE = "LOCKSTEP"  # has the settings of ranks that another launcher starts
 
 
 def setting_list(settings: Mapping[str, object]) -> ctypes.Array[c_char_p]:

@@ -15,34 +15,25 @@ import time
 from collections.abc import Callable
 from typing import NoReturn, TypeVar
 
-from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
-from .._base import compressor_classes, compressor_server, job, stop
+from .._base import job, stop
 from .._base.library import COMMUNICATION, CONFIG, STOPPED, LockstepError
 from .._base.messages import as_error
-from .._base.relaxed.rule import Rule, resolve
+from .._base.relaxed.rule import resolve
+from .._base.settings import VARIABLE
 from .._base.torch_private_dispatch import HAS_KERNELS
 from .._base.user_code import is_script_thread
 from . import exits, patches, script
-from .calls.interception import Interception
 from .check.probe import Probe
-from .compression import fsdp
-from .compression.ddp import compressing
-from .compression.stored import Stored
 from .distributed import backend, ddp, gpu_setup, rendezvous
-from .distributed.context import Context
 from .distributed.groups import Groups
+from .engine import Engine
 from .frozen import use as frozen
-from .hosts.carrier import calm_gloo_threads
 from .nonfinite.watch import Watch
 from .observers import Observers
-from .progress import framework_steps
 from .progress.progress import Progress
-from .progress.step_log import StepLog
 from .progress.steps import Steps
-from .progress.traffic import Traffic
-from .relaxed.relaxation import Relaxation
 from .relaxed.rule_state import RuleState
 from .restart.restart import Restart
 from .run_directory import RunDirectory
@@ -53,11 +44,10 @@ from .supervision import workers
 from .supervision.drift import Drift
 from .supervision.hangs import Hangs
 from .supervision.mistakes import Mistakes
-from .supervision.settings import Settings
 from .supervision.stack_timer import StackTimer
 from .supervision.stop import Stop
 from .supervision.usage import MEMORY_STOP, Usage
-from .timing.monitor import Monitor
+from .timing.monitor import Supervision
 
 T = TypeVar("T")
 INTERVAL_S = 0.25  # between two rounds of a supervising thread
@@ -76,7 +66,6 @@ class Launcher:
         self.ranks = groups.world.place.size
         self.observers = observers = Observers()
         self.directory = directory = RunDirectory(options, groups, observers)
-        groups.entrance.warn = lambda text: directory.print(f"warning: {text}")
         self.ended = threading.Event()  # is set once the script has ended on this rank
         self.all_ended = threading.Event()
         self.steps = Steps()
@@ -92,41 +81,32 @@ class Launcher:
         self.hangs = Hangs(options, groups, directory, self.steps, self.store)
         self.drift = Drift(groups, directory)
         models = self.drift.models
-        self.progress = Progress(self.steps, options, directory, observers)
-        samples = self.progress.samples
+        progress = Progress(self.steps, options, directory, observers)
+        samples = progress.samples
         self.mistakes = Mistakes(groups, directory, models, samples, self.hangs.home)
         self.nonfinite = Watch(options, groups, directory, samples, self.steps, observers)
-        timed = self.progress, self.hangs.gpu, self.nonfinite.observations, self.mistakes
-        self.communication = Context(
-            options, groups, directory, Stored(options, groups.world, directory)
-        )
-        self.monitor = Monitor(self.communication, models, self.restart, *timed)
+        supervision = Supervision(self.restart, self.nonfinite.observations, self.mistakes)
         try:
-            self.log = StepLog(directory.path, groups.world, options, self.progress)
+            engine = Engine(options, directory, progress, models, self.hangs.gpu, supervision)
         except OSError as raised:
             directory.abort(as_error(raised, CONFIG))
-        self.traffic = Traffic(self.communication)
-        self.interception = Interception(self.communication, models)
-        self.settings = Settings(self.communication, self.interception.sums)
-        self.interception.on_step = self.settings.after_step
-        self.relaxation: Relaxation | None = None
+        self.engine, self.log = engine, engine.log
         self.rule_state: RuleState | None = None
         observers.members += [
-            self.monitor,  # is first, so that a step's time excludes the other observers
+            engine.monitor,  # is first, so that a step's time excludes the other observers
             *filter(None, [self.probe]),
-            self.interception,
+            engine.interception,
+            engine.receipt,
             self.restart,
             self.usage,
-            self.log,
+            engine.log,
             self.mistakes,  # reads the samples that the log has just counted
             self.drift,
             self.nonfinite,
             self.hangs,
             self.store,
             self.startup,
-            self.settings,
-            self.traffic,
-            self.communication.stored,
+            *engine.others,
         ]
 
     def run(self) -> int:
@@ -144,72 +124,43 @@ class Launcher:
     def end(self) -> int:
         """Collective, after the script. Waits for the other ranks, and returns the exit code."""
         self.ended.set()
-        self.interception.passes.stop_tracing()
-        if self.relaxation is not None:
-            self.guarded(self.relaxation.close)
+        self.engine.interception.passes.stop_tracing()
+        if self.engine.relaxation is not None:
+            self.guarded(self.engine.relaxation.close)
         for thread in self.threads:
             thread.join()
         return self.guarded(self.finish)
 
     def install(self) -> None:
         """Installs the patches and hooks through which the components see the script."""
-        options = self.options
-        job.default_settings.update(options.loop_settings)
-        job.audit_findings = self.communication.findings
+        options, communication = self.options, self.engine.communication
         stop.supervisor = self.stop.poll
         patches.assign("sys.excepthook", self.except_hook)
         self.restart.install()
-        served_by = backend.install(options, self.groups, self.communication.nodes())
+        served_by = backend.install(options, self.groups, communication.nodes())
         resolved = resolve(options.loop_settings, self.ranks, lambda: self.groups.hosts)
         if resolved.rule is not None and not HAS_KERNELS:
-            self.communication.warn_once(
+            communication.warn_once(
                 f"{options.rule_setting} is not applied, because it needs PyTorch 2.4"
             )
             resolved = resolved._replace(rule=None)
-        self.install_communication(resolved.rule)
-        self.steps.install(self.observers, self.after_step, self.on_complete_step)
-        framework_steps.install(self.steps)
+        self.engine.install(self.steps, self.after_step, self.on_complete_step, resolved.rule)
         if options.measures:
-            self.progress.install()
-            self.monitor.install()
             self.mistakes.install()
         self.stop.handlers.install()
         self.startup.install(self.groups.world, self.directory)
         is_frozen = frozen.install(
             self.restart.command, self.directory.path, self.directory.rank, self.directory.note
         )
-        if name := options.compression.on_device["own"]["class"]:
-            compressor_classes.load(name)
-            compressor_server.install()
         workers.install(preloads_script=not is_frozen)
         if self.probe is not None:
             self.probe.install(options.name, self.directory.rank, lambda: bool(self.stop.requested))
-        ranks = f"{self.ranks} ranks" if self.ranks > 1 else "1 rank"
-        self.directory.note(
-            f"running {options.name} on {ranks}; CPU collectives use {served_by}; run directory "
-            f"{self.directory.path}"
-        )
-        self.settings.install(resolved.unused)
+        self.engine.announce(served_by, resolved.unused)
         if options.preset_note and resolved.rule is None:  # a rule has its own note
             self.directory.note(options.preset_note)
         if resolved.rule is not None:
-            self.rule_state = RuleState(resolved.rule, self.communication, self.stop)
+            self.rule_state = RuleState(resolved.rule, communication, self.stop)
             self.observers.members.append(self.rule_state)
-
-    def install_communication(self, rule: Rule | None) -> None:
-        """Collective. Arranges for the script's models to get the rule or the compressor."""
-        attach: Callable[[DistributedDataParallel], object] | None = None
-        compresses = rule is None and self.communication.compresses
-        if rule is not None:
-            self.relaxation = Relaxation(rule, self.communication)
-            self.relaxation.install()
-            attach = self.relaxation.attach
-        elif compresses:
-            attach = functools.partial(compressing, self.communication)
-        ddp.install(attach, compresses, self.drift.models)
-        fsdp.install(self.communication)
-        if rule is None:
-            self.interception.install()
 
     def prepare(self) -> None:
         """Collective. Stages the data, and completes the script's command line."""
@@ -222,13 +173,11 @@ class Launcher:
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         """Notifies the observers of a step."""
-        self.directory.step = step
         if step == 1:
             self.startup.after_first_step()
-            calm_gloo_threads()
-        if not self.groups.own_loop:
-            self.groups.own_loop = job.has_optimizers()
-        self.observers.after_step(step, optimizer)
+            # A script that trains starts no ranks, but its helpers may have process groups.
+            os.environ.pop(VARIABLE, None)
+        self.engine.after_step(step, optimizer)
         gpu_setup.after_step(step)
         if step == 1 and self.options.steps:
             # A scaling study needs the shapes for its forecast.
@@ -289,19 +238,16 @@ class Launcher:
         while True:
             replication = self.restart.replication
             flags = self.hangs.is_blocked, self.nonfinite.is_bad, *replication.flags()
-            twins = self.communication.twins
+            twins = self.engine.communication.twins
             counts = self.stop.exchange(
                 self.ended.is_set(), *flags, twins.has_news, *self.usage.flags()
             )
             ended, bad_ranks, wanting, forbidding, wishing, *saving = counts
             if ended == self.ranks:
                 break
-            if wishing:
-                twins.meet(self.groups.control)
             replication.exchange(wanting, forbidding)
             self.hangs.some_ended = ended > 0
-            self.log.exchange(self.groups.control)
-            self.monitor.exchange()
+            self.engine.exchange(bool(wishing))
             self.nonfinite.exchange(self.groups.control, bad_ranks)
             self.directory.flush()
             if self.ended.is_set():
@@ -355,20 +301,19 @@ class Launcher:
         if reason and self.directory.has_terminal:
             self.directory.print_stop(reason, self.steps.count)
         fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
-        fields.update(self.communication.finish(stopped=bool(reason)))
-        fields.update(self.settings.finish(), **self.traffic.summary())
         if self.rule_state is not None:
             fields.update(self.rule_state.finish(stopped=bool(reason)))
         self.startup.finish(is_done=not reason)
         self.directory.collect_study_files()
-        self.log.close(
-            status, {**fields, **nonfinite, **self.monitor.finish(prints=not divergence)}
-        )
+        self.log.wait_for_device()
+        fields.update(nonfinite, **self.engine.conclude(self.groups.world))
+        self.engine.finish(status, fields, is_stopped=bool(reason))
         self.usage.finish("a divergence" if divergence else reason, has_failed=bool(divergence))
         if divergence:
             self.directory.report_common(divergence, "diverged error")
         elif self.groups.world.place.rank == 0:
             self.directory.record(status=status, exit_code=code, reason=reason)
+            self.engine.receipt.print()
         if reason == MEMORY_STOP and job.hosts is not None:
             job.hosts.tell_agent(needs_memory=int(os.environ.get("LOCKSTEP_RELAUNCH", 0)))
         self.groups.close(code)

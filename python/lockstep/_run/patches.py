@@ -9,7 +9,7 @@ import contextlib
 import functools
 import pickle
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
@@ -49,6 +49,7 @@ FILE_FUNCTIONS = (
     *("builtins.open", "io.open", "_io.open", "io.open_code", "_io.open_code"),
 )
 READING_FUNCTIONS = "builtins.open", "io.open", "pathlib.Path.open", "torch.load"
+CREATE_GROUP = "torch.distributed.init_process_group"
 DESTROY_GROUP = "torch.distributed.destroy_process_group"
 BROADCAST_BUFFERS = "torch.distributed._broadcast_coalesced"
 BATCH_START, BATCH_END = f"{GROUP}._start_coalescing", f"{GROUP}._end_coalescing"
@@ -128,8 +129,12 @@ SUPERVISING = (
     ),
     Patch(
         ("torch.multiprocessing.start_processes", "torch.multiprocessing.spawn.start_processes"),
-        "Does the same in the processes that the script spawns, and warns that they are not "
-        "supervised.",
+        "Does the same in the processes that the script spawns.",
+    ),
+    Patch(
+        (CREATE_GROUP, DESTROY_GROUP),
+        "Only with the variable `LOCKSTEP` or `lockstep.attach()`: attaches the rank, and ends the "
+        "run in a process that may never exit.",
     ),
     Patch(
         (ACCELERATE_STATE,),
@@ -267,6 +272,7 @@ ALIASES = {
     "torch.multiprocessing.start_processes": "torch.multiprocessing.spawn.start_processes",
 }
 Decorator = Callable[[Any], Any]
+_installed: set[str] = set()
 
 
 def _owner_of(name: str) -> Any:
@@ -302,8 +308,27 @@ def install(name: str, decorate: Decorator) -> None:
     """Replaces the attribute, and its alias, by `decorate(attribute)`."""
     assert name in DECLARED, f"{name} is not declared in patches.TABLE"
     setattr(_owner_of(name), name.rpartition(".")[2], decorate(attribute(name)))
+    _installed.add(name)
     if name in ALIASES:
         assign(ALIASES[name], attribute(name))
+
+
+def is_installed(name: str) -> bool:
+    return name in _installed
+
+
+@contextlib.contextmanager
+def also_where_imported() -> Iterator[None]:
+    """Lets the patches of PyTorch's functions in this block reach the modules that have already
+    imported those by name. Under `lockstep run`, the patches precede the script's imports."""
+    loaded = (each for each in DECLARED if each.rpartition(".")[0] in sys.modules)
+    before = {e: attribute(e) for e in loaded if e.startswith("torch.") and not missing(e)}
+    yield
+    news = {id(old): attribute(name) for name, old in before.items() if attribute(name) is not old}
+    for name, module in list(sys.modules.items()):
+        if type(module) is ModuleType and name.partition(".")[0] != "lockstep":
+            variables = vars(module)
+            variables.update({k: news[id(v)] for k, v in list(variables.items()) if id(v) in news})
 
 
 def wrap(name: str, around: Callable[..., Any], decorate: Decorator = lambda each: each) -> None:

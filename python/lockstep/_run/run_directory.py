@@ -10,6 +10,7 @@ import json
 import os
 import socket
 import sys
+import tempfile
 import threading
 import time
 import uuid
@@ -36,7 +37,14 @@ from .._base.library import (
     library,
 )
 from .._base.messages import training_step
-from .._base.run_files import CONFIG_FILE, SCRIPT_FILE, SUMMARY_FILE, rank_log_name
+from .._base.run_files import (
+    ATTACHED_RUN_PREFIX,
+    CONFIG_FILE,
+    SCRIPT_FILE,
+    SUMMARY_FILE,
+    rank_log_name,
+)
+from .._base.settings import VARIABLE
 from . import patches
 from .disks import Disks
 from .distributed.groups import Groups
@@ -131,6 +139,24 @@ def _earlier_launches(path: Path) -> int:
     return 0
 
 
+def _other_settings(options: Options, groups: Groups) -> LockstepError | None:
+    """Collective. Returns an error if mpirun has passed the variable to only some ranks."""
+    own = options.compression.name, options.lossless, options.rule_setting
+    if len(set(map(tuple, groups.world.allgather_object(own)))) == 1:
+        return None
+    hint = f"pass the same --set to all ranks, or pass on {VARIABLE} with `mpirun -x {VARIABLE}`"
+    return LockstepError("the ranks have different settings", hint)
+
+
+def _created(*paths: str) -> str:
+    """Returns the first of these directories that exists or can be created, or a temporary one."""
+    for path in paths:
+        with contextlib.suppress(OSError):
+            os.makedirs(path, exist_ok=True)
+            return path
+    return tempfile.mkdtemp(prefix="lockstep-")
+
+
 class RunDirectory:
     """Copies this rank's output to its log, and records how the job has ended."""
 
@@ -158,11 +184,8 @@ class RunDirectory:
         beside = os.path.abspath(Path("runs", Path(self.path).name))
         if job.hosts is not None and self.rank > 0:
             self.path = str(Path(options.run_directory or beside).absolute())
-        try:
-            os.makedirs(self.path, exist_ok=True)
-        except OSError:  # this host may not create rank 0's path
-            self.path = beside
-            os.makedirs(self.path, exist_ok=True)
+        # This host may not be able to create rank 0's path.
+        self.path = _created(self.path, beside)
         self.disks = Disks(groups.world, Path(self.path))
         try:
             self.log = os.open(
@@ -173,6 +196,13 @@ class RunDirectory:
         except OSError:  # a full disk must not end the training
             self.log = os.open(os.devnull, os.O_WRONLY)
         # These references keep the streams open if the script replaces sys.stdout by a wrapper.
+        self.streams: tuple[io.TextIOWrapper, ...] = ()
+        if not options.is_attached:
+            self._supervise(options)
+
+    def _supervise(self, options: Options) -> None:
+        """Collective. Takes over the output and the failures, and compares the hosts' scripts."""
+        groups = self.groups
         self.streams = _copy_streams(self.log, groups.world.place.size)
         faulthandler.enable(2)
         if job.hosts is not None:
@@ -180,7 +210,7 @@ class RunDirectory:
             job.hosts.tell_agent(run=self.path)
         if self.disks.are_separate:
             self.note(f"the run directory is not shared: the results are on {groups.hosts[0]}")
-        if error := differences(options.command, self.disks):
+        if error := _other_settings(options, groups) or differences(options.command, self.disks):
             self.report_common(error, "config error")
             self._end_before_start(error)
 
@@ -218,6 +248,10 @@ class RunDirectory:
             )
             return failure
         return str(path), launch
+
+    def has_attached_ranks(self) -> bool:
+        """Returns whether the script has started ranks itself, which have got the settings."""
+        return any(Path(self.path).glob(f"{ATTACHED_RUN_PREFIX}*/{SCRIPT_FILE}"))
 
     def left_at_stop(self, name: str) -> Path | None:
         """Returns the newest file of this name that a stop of the script has left, or None. A
@@ -279,7 +313,7 @@ class RunDirectory:
 
     def record(self, **fields: object) -> None:
         """Writes outcome.json, unless this launch already has a result."""
-        if job.hosts is not None:
+        if job.hosts is not None and job.hosts.lifeline is not None:
             job.hosts.lifeline.outcome = fields
         text = json.dumps({**fields, "launch": self.launch, "step": self.step}, ensure_ascii=False)
         library().lockstep_private_end_run(os.fsencode(self.path), text.encode(errors="replace"))

@@ -13,6 +13,7 @@ from torch import Tensor
 from ..._base.torch_private import backend_of
 from ..._base.torch_private_dispatch import Operator, without_subclass
 from .ledger import Entry
+from .totals import Totals
 
 ALL_REDUCE, REDUCE_SCATTER = "all-reduce", "reduce-scatter"
 ALL_GATHER, BROADCAST = "all-gather", "broadcast"
@@ -84,6 +85,7 @@ class Call:
     each is computed at its first use."""
 
     entry: Entry | None = None  # that of the ledger, if the call is counted
+    totals: Totals | None = None  # if they count it
 
     def __init__(
         self, signature: Signature, arguments: tuple[Any, ...], backend: Callable[[], Any]
@@ -201,7 +203,9 @@ class Call:
         return whole.data.reshape(self.group.size(), self.parts[index].numel()).unbind()
 
     def count_sent(self, size: float) -> None:
-        """Adds bytes to those that the ledger has counted for this call."""
+        """Adds bytes to those that have been counted for this call."""
+        if self.totals is not None:
+            self.totals.add(sent=size)
         if self.entry is not None:
             self.entry.counted += size
 

@@ -22,19 +22,28 @@ class Counting:
         self, context: Context, marks: Marks, models: list[weakref.ref[DistributedDataParallel]]
     ) -> None:
         self.context, self.ledger, self.marks, self.models = context, context.ledger, marks, models
+        self.totals = context.totals
+        self.slow_groups: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
         self.has_nodes = len(set(context.nodes())) > 1
 
     def notice(self, call: Call) -> None:
         """Counts a call as the backend would send it. A lane that sends less corrects that."""
-        if not self.ledger.is_counting or self.context.groups.is_own_traffic():
+        is_counted = self.ledger.is_counting or self.totals.is_counting
+        if not is_counted or self.context.groups.is_own_traffic():
             return
         if self._uses_slowest_link(call.group) and call.tensors and (size := call.exact_bytes):
-            call.entry = self.ledger.add(*self._describe(call), size, size)
+            call.totals = self.totals
+            self.totals.add(size, size)
+            if self.ledger.is_counting:
+                call.entry = self.ledger.add(*self._describe(call), size, size)
 
     def _uses_slowest_link(self, group: Any) -> bool:
         """Returns whether a group uses the link between the nodes, if the job has several."""
-        is_local = self.has_nodes and self.context.is_in_job(group)
-        return bool(group.size() > 1 and not (is_local and not self.context.spans_nodes(group)))
+        if (known := self.slow_groups.get(group)) is None:
+            is_local = self.has_nodes and self.context.is_in_job(group)
+            known = group.size() > 1 and not (is_local and not self.context.spans_nodes(group))
+            self.slow_groups[group] = known
+        return bool(known)
 
     def _describe(self, call: Call) -> tuple[str, str]:
         """Returns the kind and the source of a call's bytes."""

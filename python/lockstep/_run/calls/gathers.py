@@ -88,6 +88,7 @@ class Gathers(Lane):
         return self.delivery is not None
 
     def _probe(self, values: Tensor) -> Any:
+        self.context.totals.add(sent=2 * values.nbytes * (1 - 1 / len(self.ranks)))
         return dist.all_reduce(values, group=self.group, async_op=True)
 
     @contextlib.contextmanager

@@ -14,6 +14,7 @@ from typing import Any
 
 import torch
 
+from ..._base import job
 from ..._base.library import LockstepError
 from ..._base.torch_private_dispatch import group_timeout
 from ..compression import gpu_kernels
@@ -78,7 +79,10 @@ def why_kernels_fail(device: torch.device) -> str:
 
 def _listen() -> socket.socket:
     """Listens at the address by which this host reaches rank 0."""
-    master = os.environ["MASTER_ADDR"], os.environ["MASTER_PORT"]
+    if job.hosts is not None:
+        master = job.hosts.arrival.address, str(job.hosts.arrival.port)
+    else:
+        master = os.environ["MASTER_ADDR"], os.environ["MASTER_PORT"]
     family, *_, address = socket.getaddrinfo(*master, type=socket.SOCK_DGRAM)[0]
     with socket.socket(family, socket.SOCK_DGRAM) as route:
         route.connect(address)  # sends nothing

@@ -138,7 +138,8 @@ class Average:
             self.context.directory.print(f"{text} (ranks {self.members})" if is_part else text)
 
     def _sum(self, sample: torch.Tensor) -> Any:
-        """Starts the all-reduce of an audit."""
+        """Starts the all-reduce of an audit or a probe."""
+        self.meter.count_all_reduce(sample)
         if sample.device.type not in dist.get_backend_config(self.ranks.group):  # it is offloaded
             return sum_with(self.group)(sample)
         with self.context.groups.own_traffic():
@@ -297,6 +298,7 @@ class Average:
             self.audit.after(gradients, 1 / self.ranks.size)
             if self.increments is not None:
                 self.increments.add(gradients)
+            self.meter.count_library()
             self.meter.add_exact(2 * sum(self.sizes.get(name, 0) for name in gradients))
 
     def end_step(self, parameters: Tensors, gradients: Tensors) -> bool:

@@ -75,6 +75,8 @@ class Hook:
             result: torch.futures.Future[torch.Tensor] = torch.futures.Future()
             self.waiting.append((result, buffer))
         else:
+            if gradients:  # the others are no part of either total
+                self.average.meter.count_all_reduce(buffer)
             work = dist.all_reduce(
                 buffer.div_(len(self.average.members)), group=self.process_group, async_op=True
             )

@@ -133,12 +133,13 @@ class Deferral:
         return ready(parameter, *others)
 
     def _count_saving(self, gradient: Tensor) -> None:
-        """Enters in the ledger what an exact step would send. ZeRO-2 sums with an all-reduce."""
+        """Counts what an exact step would send. ZeRO-2 sums with an all-reduce."""
+        is_halved = self.engine.zero_optimization_stage() == 3 and not scatters_by_all_reduce(
+            self.group, gradient.device
+        )
+        exact, _ = self.gradients.ranks.scatter_bytes(gradient.nbytes * (1 if is_halved else 2))
+        self.context.totals.add(exact)
         if self.context.ledger.is_counting:
-            is_halved = self.engine.zero_optimization_stage() == 3 and not scatters_by_all_reduce(
-                self.group, gradient.device
-            )
-            exact, _ = self.gradients.ranks.scatter_bytes(gradient.nbytes * (1 if is_halved else 2))
             self.context.ledger.add(GRADIENTS, "the sums of earlier microbatches", exact)
 
     def _epilogue(self, epilogue: Callable[[], None]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import math
 from collections.abc import Sequence
 
@@ -9,6 +10,7 @@ from torch import Tensor
 
 from ..._base.compression_plan import CompressionPlan
 from ..calls.ledger import GRADIENTS
+from ..calls.totals import Totals
 from ..distributed.context import Context
 from ..distributed.groups import ranks_per_node
 from .library_exchange import LibraryExchange
@@ -24,11 +26,24 @@ class Meter:
         self.is_within_node = ranks.nodes == 1 < len(set(context.nodes()))  # of several
         self.reported = 0.0  # the share of the bytes in the log
         self.exact_bytes = 0
+        self.totals = Totals() if self.is_within_node else context.totals
+        ranks.on_link = functools.partial(self.totals.add, 0)
         self.follow(None)
 
     def follow(self, library: LibraryExchange | None) -> None:
         """Adds the bytes of an exchange of the library from now on, which `ranks` does not see."""
         self.library, self.earlier = library, 0
+        self.in_totals = 0  # the bytes of that exchange
+
+    def count_library(self) -> None:
+        """Adds what the library has sent since the last call to the totals."""
+        if self.library is not None and self.totals.is_counting:
+            before, self.in_totals = self.in_totals, self.library.exchange.bytes_sent()
+            self.totals.add(sent=self.in_totals - before)
+
+    def count_all_reduce(self, tensor: Tensor) -> None:
+        """Adds the bytes of an all-reduce that `ranks` does not make to the totals."""
+        self.totals.add(sent=self.ranks.scatter_bytes(2 * tensor.nbytes)[0])
 
     def restart(self) -> None:
         self.earlier = self.library.bytes_sent() if self.library else 0
@@ -43,9 +58,12 @@ class Meter:
     def enter(self, tensors: Sequence[Tensor], is_halved: bool, compresses: bool) -> None:
         """Enters the gradients in the ledger. `is_halved` means that their exact transfer is a true
         reduce-scatter, which sends half the bytes of an all-reduce."""
-        if self.context.ledger.is_counting and self.source and not self.is_within_node:
-            half = self.ranks.scatter_bytes(sum(each.nbytes for each in tensors))[0]
-            exact = half if is_halved else 2 * half
+        if not self.source or self.is_within_node:
+            return
+        half = self.ranks.scatter_bytes(sum(each.nbytes for each in tensors))[0]
+        exact = half if is_halved else 2 * half
+        self.totals.add(exact)
+        if self.context.ledger.is_counting:
             counted = half if compresses and self.scatters else exact
             entry = self.context.ledger.add(GRADIENTS, self.source, exact, counted)
             if compresses:

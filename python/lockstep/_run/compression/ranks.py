@@ -81,6 +81,7 @@ class Ranks:
         self.neighbours = hosts.count(hosts[self.rank])  # the ranks on this node
         self.owners, self.stages = plan_stages(hosts, self.rank)
         self.sent = self.sent_off_node = 0.0  # bytes
+        self.on_link: Callable[[float], None] = lambda _: None  # gets the bytes of the slowest link
         self.is_counted = True  # false if an own compressor runs collectives itself
         self.connected: set[tuple[int, ...]] = set()
 
@@ -92,7 +93,9 @@ class Ranks:
     def restart_count(self) -> None:
         self.sent = self.sent_off_node = 0.0
 
-    def _count(self, sent: float, off_node: float) -> None:
+    def _count(self, sent: float, off_node: float, is_ring: bool = True) -> None:
+        """In a ring, a rank sends as much as its node does. Otherwise its neighbours send too."""
+        self.on_link(sent if is_ring or self.nodes == 1 else off_node * self.neighbours)
         self.sent += sent
         self.sent_off_node += off_node
 
@@ -146,7 +149,8 @@ class Ranks:
             torch.cuda.empty_cache()
         for peer, share in shares.items():
             is_remote = self.hosts[peer] != self.hosts[self.rank]
-            self._count(share.nbytes if peer != self.rank else 0, share.nbytes if is_remote else 0)
+            size = share.nbytes if peer != self.rank else 0
+            self._count(size, size if is_remote else 0, is_ring=False)
         first = next(iter(shares.values()))
         received = first.new_empty(sum(expected.values()), first.shape[1])
         if len(self.stages) == 1:

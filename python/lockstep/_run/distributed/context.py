@@ -11,10 +11,12 @@ import torch
 
 from ..._base.audit.levels import Findings
 from ..._base.compression_plan import CompressionPlan
+from ..._base.group import Group
 from ..._base.settings import for_library
 from ..._base.torch_private import group_ranks, group_timeout
 from ..._base.torch_private_dispatch import is_subgroup_of_world
 from ..calls.ledger import Ledger
+from ..calls.totals import Totals
 from ..compression.stored import Stored
 from ..compression.twins import Twins
 from ..options import Options
@@ -70,6 +72,7 @@ class Context:
     messaging: weakref.WeakSet[Any] = field(default_factory=weakref.WeakSet)
     used_lines: set[str] = field(default_factory=set)  # of collectives.gradients
     ledger: Ledger = field(default_factory=Ledger)
+    totals: Totals = field(default_factory=Totals)
     twins: Twins = field(default_factory=Twins)
     findings: Findings = field(default_factory=Findings)
     has_device_exchange: bool = False
@@ -95,11 +98,17 @@ class Context:
         if text := self.ledger.news(self.label):
             self.directory.note(text)
 
-    def finish(self, stopped: bool) -> dict[str, object]:
-        """Collective. Reports and stores what the exchanges have done, and returns fields of
-        summary.json."""
-        for lane in self.gathers:
+    def conclude(self, group: Group) -> None:
+        """Collective. Ends the lanes, and joins the findings of all ranks, since each audits its
+        own shards."""
+        for lane in list(self.gathers):
             lane.end()
+        has_news = self.findings.flagged or self.findings.failure
+        for other in filter(None, group.allgather_object(self.findings if has_news else None)):
+            self.findings.merge(other)
+
+    def finish(self, stopped: bool) -> dict[str, object]:
+        """Reports and stores what the exchanges have done, and returns fields of summary.json."""
         shares = [each for each in (self.retired_share, *self._finish_all()) if each]
         self.stored.finish(
             stopped, [state for each in self.averages for state in each.state_dicts()]
@@ -109,17 +118,8 @@ class Context:
         if self.ledger.has_reported:
             shares = [self.ledger.share()]
         fields = {**self.ledger.summary(), **({"compressed_share": shares[-1]} if shares else {})}
-        return {**fields, **self._audit_fields()}
-
-    def _audit_fields(self) -> dict[str, object]:
-        """Collective. Joins the findings of all ranks, since each audits its own shards."""
-        has_news = self.findings.flagged or self.findings.failure
-        for other in filter(
-            None, self.groups.world.allgather_object(self.findings if has_news else None)
-        ):
-            self.findings.merge(other)
         audit = {key: value for key, value in asdict(self.findings).items() if key != "level"}
-        return {"audit": audit} if self.findings.steps else {}
+        return {**fields, "audit": audit} if self.findings.steps else fields
 
     def _finish_all(self) -> list[float]:
         return [each.finish() for each in list(self.averages)]

@@ -190,15 +190,15 @@ class Groups:
             return error
         return LockstepError(f"{loss}\n{error.message}", hint, error.status)
 
+    def end_workers(self, waits: bool) -> bool:
+        """Ends the threads that execute collectives, and returns whether all have completed."""
+        deadline = time.monotonic() + (LAST_COLLECTIVES_S if waits else 0)
+        return all([worker.end(deadline - time.monotonic()) for worker in list(self.workers)])
+
     def close(self, exit_code: int) -> None:
         """Collective. Ends MPI."""
-        deadline = time.monotonic() + LAST_COLLECTIVES_S
-        ended = [worker.end(deadline - time.monotonic()) for worker in list(self.workers)]
-        if any(
-            self.world.gather_integers(
-                self.failure is not None or not all(ended), "the end of the script"
-            )
-        ):
+        is_busy = not self.end_workers(waits=True) or self.failure is not None
+        if any(self.world.gather_integers(is_busy, "the end of the script")):
             flush_files()
             # A thread may still wait inside MPI, as after a timeout that the script has caught, so
             # MPI cannot be finalised.
@@ -206,7 +206,7 @@ class Groups:
         for group in self.connected:
             group.close()
         self.world.close()
-        if job.hosts is not None:
+        if job.hosts is not None and job.hosts.lifeline is not None:
             job.hosts.lifeline.close()
 
     abort = staticmethod(job.abort)

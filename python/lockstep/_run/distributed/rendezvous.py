@@ -6,12 +6,14 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import functools
+import inspect
 import os
 import shlex
 import socket
 import struct
 import threading
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -20,8 +22,8 @@ from torch.distributed import PrefixStore, Store as Store, TCPStore  # type: ign
 from ..._base import job
 from ..._base.group import Group
 from ..._base.library import COMMUNICATION, LockstepError
-from ..._base.messages import listing
-from ..._base.settings import without
+from ..._base.messages import OWN_FILES
+from ..._base.settings import VARIABLE
 from ..._base.torch_private import STORE_FACTORY
 from .. import patches
 from ..hosts.arrival import AGENT_STORE, CLIENT_OPTIONS, STORE_TIMEOUT, Arrival, reach
@@ -226,24 +228,30 @@ def _run_worker(port: int, function: Callable[..., object], *arguments: object) 
     function(*arguments)
 
 
-def _allow_own_workers(port: int, directory: RunDirectory, ranks: int, options: Options) -> None:
-    """Lets the workers of torch.multiprocessing choose a store too, and warns of them."""
+def _allow_own_workers(port: int, directory: RunDirectory, options: Options) -> None:
+    """Lets the workers of torch.multiprocessing choose a store too."""
 
     def start_own_processes(start: Any, fn: Any, *arguments: Any, **keywords: Any) -> Any:
-        copies = f", and each of the {ranks} ranks starts its own" if ranks > 1 else ""
-        settings = [f"{key}={value}" for key, value in without("run", options.settings).items()]
-        lost = f", and do not get {listing(settings)}" if settings else ""
-        count = keywords.get("nprocs", arguments[1] if len(arguments) > 1 else 1)
-        command = ["lockstep", "run", "-n", str(count), *(f"--set={e}" for e in settings)]
-        directory.note(
-            "warning: the script starts processes with torch.multiprocessing. They are not "
-            f"supervised{lost}{copies}. To train with them as ranks, call the worker function "
-            "directly with the variables RANK and WORLD_SIZE, and use "
-            f"`{shlex.join([*command, *options.command])}`"
-        )
+        given = inspect.signature(start).bind(fn, *arguments, **keywords).arguments
+        if options.inherited and given.get("start_method") == "fork":
+            directory.note(
+                "warning: the script forks its own ranks, which do not get the settings. Start it "
+                f"with `{VARIABLE}={shlex.quote(options.inherited)} python` instead"
+            )
         return start(functools.partial(_run_worker, port, fn), *arguments, **keywords)
 
     patches.wrap("torch.multiprocessing.start_processes", start_own_processes)
+
+
+def _pass_on_settings(options: Options) -> None:
+    """Lets the ranks that the script may start attach, also if Lockstep is not installed in this
+    Python."""
+    if not options.inherited:
+        return
+    os.environ[VARIABLE] = options.inherited
+    packages = str(Path(OWN_FILES).parent)
+    paths = [*filter(None, [os.environ.get("PYTHONPATH")]), packages]
+    os.environ["PYTHONPATH"] = os.pathsep.join(paths)
 
 
 def _let_accelerate_use_cpus() -> None:
@@ -316,5 +324,6 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendez
         os.environ["OMP_NUM_THREADS"] = "1"
         torch.set_num_threads(1)
     _allow_own_port(store.port)
-    _allow_own_workers(store.port, directory, place.size, options)
+    _allow_own_workers(store.port, directory, options)
+    _pass_on_settings(options)
     return store

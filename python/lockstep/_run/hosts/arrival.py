@@ -16,7 +16,7 @@ import sys
 import time
 import uuid
 from datetime import timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch.distributed import PrefixStore, TCPStore  # type: ignore[attr-defined]
@@ -130,19 +130,34 @@ def serve(address: str, port: int) -> Any:
         raise LockstepError(problem, hint, COMMUNICATION) from None
 
 
+class Meeting(NamedTuple):
+    """This rank's place, and the store in which the ranks meet."""
+
+    rank: int
+    size: int
+    address: str
+    port: int
+    server: Any  # on the rank that serves the store
+    within_s: float = ARRIVE_WITHIN_S
+
+    @staticmethod
+    def from_variables() -> Meeting:
+        """Reads torchrun's variables. Rank 0 serves the store, unless an agent does."""
+        rank, size = _number("RANK"), _number("WORLD_SIZE")
+        if rank >= size:
+            raise LockstepError(f"RANK is {rank}, but WORLD_SIZE is {size}", "ranks count from 0")
+        address, port = os.environ["MASTER_ADDR"], _number("MASTER_PORT", DEFAULT_PORT)
+        serves = rank == 0 and os.environ.get(AGENT_STORE) != "True"
+        return Meeting(rank, size, address, port, serve(address, port) if serves else None)
+
+
 class Arrival:
     """The store of a launch, and the cards of all its ranks."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, meeting: Meeting) -> None:
         """Collective. Raises LockstepError if a rank does not arrive, or if the ranks differ."""
-        self.rank, self.size = _number("RANK"), _number("WORLD_SIZE")
-        if self.rank >= self.size:
-            problem = f"RANK is {self.rank}, but WORLD_SIZE is {self.size}"
-            raise LockstepError(problem, "ranks count from 0")
-        self.address, self.port = os.environ["MASTER_ADDR"], _number("MASTER_PORT", DEFAULT_PORT)
-        serves = self.rank == 0 and os.environ.get(AGENT_STORE) != "True"
-        self.server = serve(self.address, self.port) if serves else None
-        patience = RankPatience(options, warns=os.environ.get("LOCAL_RANK", "0") == "0")
+        self.rank, self.size, self.address, self.port, self.server, within_s = meeting
+        patience = RankPatience(options, os.environ.get("LOCAL_RANK", "0") == "0", within_s)
         client, ends = patience.connect(self.address, self.port)
         common = {
             "the version of Lockstep": library().lockstep_version().decode(),

@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import Any
 
 from ..._base import job, torch_private
+from ..._base.group import NO_DEADLINE, Group
 from ..._base.library import COMMUNICATION, LockstepError
 from ..options import Options
-from . import sockets
+from . import plain_data, sockets
 from .agent import VARIABLE, facts_in
-from .arrival import Arrival, RankPatience
+from .arrival import Arrival, Meeting, RankPatience
 from .carrier import Carrier, calm_gloo_threads
 from .lifeline import Lifeline
 
@@ -27,11 +28,12 @@ HINT = "allow TCP between the hosts on all ports; GLOO_SOCKET_IFNAME selects the
 class Hosts:
     """What takes the place of MPI and its launcher."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, meeting: Meeting | None = None) -> None:
         """Collective. Raises LockstepError if the ranks cannot connect."""
+        self.lifeline: Lifeline | None = None  # the launcher of an attached rank has that job
         self.agent_file = os.environ.pop(VARIABLE, "")
         try:
-            self.arrival = Arrival(options)
+            self.arrival = Arrival(options, meeting or Meeting.from_variables())
             self._introduce_agents()
             self._connect(options)
         except LockstepError:
@@ -65,7 +67,8 @@ class Hosts:
 
         def connect() -> None:
             try:
-                self.lifeline = Lifeline(arrival, device, deadline_s)
+                if not options.is_attached:
+                    self.lifeline = Lifeline(arrival, device, deadline_s)
                 connected.set_result(Carrier(arrival.store, device, arrival.rank, arrival.nodes))
             except Exception as error:
                 connected.set_exception(error)
@@ -81,6 +84,12 @@ class Hosts:
             others = missing or "all ranks"
             patience.pause(f"rank {arrival.rank} at {own} has not connected with {others}", HINT)
         self.carrier = connected.result()
+
+    def world(self) -> Group:
+        """Collective, once. Returns the main thread's group of all ranks."""
+        world = Group.connect(self.carrier.context, NO_DEADLINE, self.carrier)
+        world.pickle = plain_data
+        return world
 
     def tell_agent(self, **facts: object) -> None:
         """Leaves facts for the next launch, if Lockstep's agent has started this rank."""

@@ -16,6 +16,7 @@ import statistics
 import threading
 import time
 from array import array
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -86,6 +87,7 @@ class StepLog(Observer):
             if world.place.rank == 0
             else None
         )
+        self.on_duration: Callable[[int, float], None] = lambda step, seconds: None
         self.mean_loss = MeanLoss() if options.is_trial else None
         if self.file is not None:
             validation.on_validation = self._log_validation
@@ -141,6 +143,7 @@ class StepLog(Observer):
                     start.elapsed_time(end) if device.type == "cuda" else 1e3 * (end - start)
                 )
                 self._keep(step_ms)
+                self.on_duration(self.steps - len(self.pending) + 1, step_ms / 1e3)
             self.last_end = self.pending.popleft()[1]
             line.update(self.progress.loss_field(line["step"], loss))
             self.unwritten.append(line)
@@ -175,15 +178,21 @@ class StepLog(Observer):
         elif (index := self.sampler.randrange(self.steps)) < MOST_TIMES:
             self.times_ms[index] = step_ms
 
-    def close(self, status: str, fields: dict[str, object]) -> None:
-        """Collective, after the script. Writes summary.json with this status and these fields."""
+    def wait_for_device(self) -> None:
+        """Waits until the device has completed all steps. Call it after the script."""
         self._queue_finished(wait=True)
+
+    def conclude(self, group: Group) -> dict[str, object]:
+        """Collective, once. Returns the fields of summary.json that depend on all ranks."""
         if self.mean_loss is not None:
             self.mean_loss.settle()
-        self.exchange(self.world, last=True)
-        progress = self.progress.summary(
-            self.world, statistics.median(self.times_ms) if self.times_ms else None
-        )
+        self.exchange(group, last=True)
+        times_ms = self.times_ms[:]  # the script may still be running on this rank
+        return self.progress.summary(group, statistics.median(times_ms) if times_ms else None)
+
+    def close(self, status: str, fields: dict[str, object]) -> None:
+        """Writes summary.json with this status and these fields."""
+        self.flush()
         if self.file is None:
             return
         summary: dict[str, object] = {
@@ -191,7 +200,6 @@ class StepLog(Observer):
             "steps": self.steps,
             "ranks": self.world.place.size,
         }
-        summary.update(progress)
         summary.update(
             self.facts, **fields, model=self.options.name, seconds=time.perf_counter() - self.began
         )

@@ -72,12 +72,9 @@ class Early:
             # Python must load its own OpenSSL first, which may be newer than that of liblockstep.
             importlib.import_module("ssl")
         if self.options.uses_store:
-            from ..hosts import plain_data
             from ..hosts.connection import Hosts
 
-            carrier = Hosts(self.options).carrier
-            self.world = Group.connect(carrier.context, NO_DEADLINE, carrier)
-            self.world.pickle = plain_data
+            self.world = Hosts(self.options).world()
         else:
             context, directory = c_void_p(), os.fsencode(self.options.run_directory)
             call_private("init_world", c_double(self.options.deadline_s), directory, byref(context))

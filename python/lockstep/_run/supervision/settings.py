@@ -12,6 +12,7 @@ import torch
 from torch.optim import Optimizer
 
 from ..._base.library import ask_private
+from ..._base.messages import listing
 from ..._base.relaxed.registry import rules
 from ..._base.settings import for_library, setting_list, without
 from ..calls.lane import Lane
@@ -70,6 +71,8 @@ class Settings(Observer):
 
     def report(self) -> list[str]:
         """Prints each note once, and returns the keys that have had no effect so far."""
+        if self.directory.has_attached_ranks():  # those report on their settings themselves
+            return self._report_withheld()
         self.context.warn_if_unused()
         if not self.settings:
             return []
@@ -83,6 +86,16 @@ class Settings(Observer):
             if notes[key] and not self.context.has_warned_about(key):
                 self.directory.note(notes[key])
         return unused
+
+    def _report_withheld(self) -> list[str]:
+        options = self.context.options
+        withheld = [e for e in without("run", options.settings) if f"{e}=" not in options.inherited]
+        if withheld:
+            self.context.warn_once(
+                f"the ranks that the script has started do not get {listing(withheld)}, for which "
+                "`lockstep run` must start each rank"
+            )
+        return withheld
 
     def finish(self) -> dict[str, object]:
         """Returns fields of summary.json."""

@@ -10,7 +10,7 @@ import weakref
 from array import array
 from ctypes import byref, c_int64, c_void_p
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch.nn.parallel import DistributedDataParallel
@@ -74,6 +74,14 @@ def _device_facts(device: torch.device) -> dict[str, object]:
     return dict(gpu=True, uuid=str(uuid), threads=1)
 
 
+class Supervision(NamedTuple):
+    """The components that only a rank of `lockstep run` has."""
+
+    restart: Restart
+    nonfinite: Observations
+    mistakes: Mistakes
+
+
 class Monitor(Observer):
     """Collects the times of the steps on the training thread. A supervising thread passes them on
     by calling exchange()."""
@@ -82,11 +90,9 @@ class Monitor(Observer):
         self,
         communication: Context,
         models: list[weakref.ref[DistributedDataParallel]],
-        restart: Restart,
         progress: Progress,
         gpu: GpuPosition,
-        nonfinite: Observations,
-        mistakes: Mistakes,
+        supervision: Supervision | None,
     ) -> None:
         """Collective. Opens the diagnosis in liblockstep."""
         self.communication = communication
@@ -97,6 +103,7 @@ class Monitor(Observer):
         self.progress = progress
         self.timeline = Timeline()
         self.waits = Waits(self.timeline, models, self.ranks, gpu, groups.entrance)
+        self.restart, nonfinite, mistakes = supervision or (None, None, None)
         self.phases = Phases(self.timeline, self.waits, progress, nonfinite, mistakes)
         self.sampler = lines.LineSampler(self.timeline.add_sample)
         self.rounds = 0
@@ -110,7 +117,7 @@ class Monitor(Observer):
         self.facts: dict[str, object] = {}
         self.status: dict[str, object] = {}  # fields of status.json
         self.levels: list[tuple[int, str]] = []  # those of `auto`, each with its first step
-        self.restart = restart
+        self.verdict = ""  # the line of the latest update, if it has one
         self.history = History(Path(directory.path)) if directory.rank == 0 else None
         if (job_end := os.environ.get("SLURM_JOB_END_TIME", "")).isdecimal():
             self.status["deadline_s"] = int(job_end)
@@ -193,13 +200,20 @@ class Monitor(Observer):
         if self.rounds == 1 or (is_due and not self.is_timed_launch):
             self._update(last=False)
 
-    def finish(self, prints: bool) -> dict[str, object]:
-        """Collective, after the script. Returns fields of summary.json."""
+    def conclude(self) -> dict[str, object]:
+        """Collective, once. Returns fields of summary.json."""
         self.timeline.thread = 0
         self.sampler.stop()
         self._log_history()
-        fields = self._update(last=True, prints=prints)
+        fields = self._update(last=True)
         return {**fields, "compression_levels": self.levels} if self.levels else fields
+
+    def print_verdict(self) -> None:
+        if self.verdict:
+            self.directory.note(f"verdict: {self.verdict}")
+
+    def _latest_save(self) -> dict[str, object]:
+        return {} if self.restart is None else self.restart.latest_save()
 
     def _sends_model(self) -> bool:
         """Returns whether the calls outside the passes exchange gradients or weights."""
@@ -210,9 +224,9 @@ class Monitor(Observer):
 
     def _log_history(self) -> None:
         if self.history is not None:
-            self.history.add(self.levels, self.restart.latest_save())
+            self.history.add(self.levels, self._latest_save())
 
-    def _update(self, last: bool, prints: bool = True) -> dict[str, Any]:
+    def _update(self, last: bool) -> dict[str, Any]:
         """Collective. Passes the new steps to the diagnosis, and returns fields of summary.json."""
         steps = [self.timeline.steps.popleft() for _ in range(len(self.timeline.steps))]
         steps, self.to_skip = steps[self.to_skip :], max(self.to_skip - len(steps), 0)
@@ -221,9 +235,11 @@ class Monitor(Observer):
         # On a GPU, sharded models make streams wait, which no call on the host shows. So the wait
         # is known there only if it was for the gradients of DDP.
         knows_wait = self.waits.seen if self.timeline.stream is None else self.waits.seen_gradients
-        if save := self.restart.latest_save():
+        if save := self._latest_save():
             self.status["checkpoint"] = save
-        self.status["replicated"] = self.restart.replication.status
+        self.status["replicated"] = (
+            None if self.restart is None else self.restart.replication.status
+        )
         self.status["compression_levels"] = self.levels
         request = dict(
             self.facts,
@@ -241,9 +257,9 @@ class Monitor(Observer):
         address = c_void_p(times.buffer_info()[0])
         text = json.dumps(request).encode()
         fields = ask_private("update_monitor", self.handle, address, c_int64(len(steps)), text)
-        line = fields.pop("line", "")
-        if line and prints:
-            self.directory.note(f"verdict: {line}")
+        self.verdict = fields.pop("line", "")
+        if not last:
+            self.print_verdict()
         failure = fields.pop("error", self.timeline.failure)
         if failure and not self.has_warned:
             self.has_warned = True

@@ -66,8 +66,8 @@ class Phases:
         timeline: Timeline,
         waits: Waits,
         progress: Progress,
-        nonfinite: Observations,
-        mistakes: Mistakes,
+        nonfinite: Observations | None,
+        mistakes: Mistakes | None,
     ) -> None:
         self.mistakes = mistakes
         self.progress = progress
@@ -140,7 +140,8 @@ class Phases:
         if hasattr(safetensors, "serialize_file"):
             self.watches_safetensors = True
             patches.precede("safetensors.torch.serialize_file", self.before_save, uncompiled)
-            patches.precede("safetensors.torch.serialize_file", self.mistakes.before_write)
+            if self.mistakes is not None:
+                patches.precede("safetensors.torch.serialize_file", self.mistakes.before_write)
 
     @failsafe
     def before_save(self, /, *_: object, **__: object) -> None:
@@ -240,7 +241,7 @@ class Phases:
             self.opens_step = False
             timeline.switch(FORWARD)
             self.input_size += _elements(arguments) + (_elements(keywords) if keywords else 0)
-            if self.mistakes.compares:
+            if self.mistakes is not None and self.mistakes.compares:
                 self.mistakes.before_forward(module, (arguments, keywords))
 
     def _stop_expecting(self) -> None:
@@ -261,7 +262,8 @@ class Phases:
         if losses is not None:
             losses.before_backward(tensors, grad_tensors)
         root = tensors[0] if isinstance(tensors, (list, tuple)) and tensors else tensors
-        nonfinite.before_backward(root)
+        if nonfinite is not None:
+            nonfinite.before_backward(root)
         hook = self._begin_backward(root)
         self.in_backward = True
         try:
@@ -269,7 +271,8 @@ class Phases:
         finally:
             self.in_backward = False
             self._end_backward(hook)
-            nonfinite.after_backward()
+            if nonfinite is not None:
+                nonfinite.after_backward()
             if losses is not None:
                 losses.after_backward()
 

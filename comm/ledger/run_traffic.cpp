@@ -1,0 +1,116 @@
+#include "comm/ledger/run_traffic.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <cmath>
+#include <ranges>
+
+#include "comm/ledger/step_traffic.h"
+
+namespace lockstep::comm {
+namespace {
+
+constexpr std::size_t kRememberedSteps = 1024;
+/// Earlier steps allocate, compile and rebuild DDP's buckets.
+constexpr std::int64_t kFirstTypicalStep = 3;
+
+bool saves_bytes(double exact_bytes, double sent_bytes) {
+  return sent_bytes < (1 - kNegligibleTraffic) * exact_bytes;
+}
+
+/// Evaluations, saves and probes only lengthen a step, so this is more typical than the median of a few.
+double lower_quartile(std::vector<double> values) {
+  std::ranges::sort(values);
+  return values.at(values.size() / 4);
+}
+
+std::string saved_time_text(double seconds) {
+  if (seconds < 100) return fmt::format("{:.1f} s", seconds);
+  if (seconds < 100 * 60) return fmt::format("{:.1f} min", seconds / 60);
+  return fmt::format("{:.1f} h", seconds / 3600);
+}
+
+}  // namespace
+
+std::string TrafficTotals::text() const {
+  if (!saves_bytes(exact_bytes, sent_bytes) && !saves_bytes(1, steady_share))
+    return fmt::format("sent {}, where an exact run sends {}", traffic_amount(sent_bytes),
+                       traffic_amount(exact_bytes));
+  std::string line = fmt::format("sent {} instead of {} ({:.3g} %)", traffic_amount(sent_bytes),
+                                 traffic_amount(exact_bytes), 100 * sent_bytes / exact_bytes);
+  if (steady_steps > 1)
+    line += fmt::format(", and {:.3g} % in the last {} steps", 100 * steady_share, steady_steps);
+  if (!saved_s) return line + "; no exact step was timed for comparison";
+  return line + fmt::format("; that has {} an estimated {}", *saved_s < 0 ? "cost" : "saved",
+                            saved_time_text(std::abs(*saved_s)));
+}
+
+void RunTraffic::add(double exact_bytes, double sent_bytes) {
+  const std::scoped_lock lock(mutex_);
+  for (Step* each : {&launch_, &current_}) {
+    each->exact_bytes += exact_bytes;
+    each->sent_bytes += sent_bytes;
+  }
+}
+
+void RunTraffic::end_step() {
+  const std::scoped_lock lock(mutex_);
+  ++steps_;
+  latest_.push_back(current_);
+  current_ = {};
+  if (latest_.size() > kRememberedSteps) latest_.pop_front();
+}
+
+void RunTraffic::set_duration(std::int64_t step, double seconds) {
+  const std::scoped_lock lock(mutex_);
+  const std::int64_t age = steps_ - step;
+  if (step < kFirstTypicalStep || age < 0 || age >= std::ssize(latest_)) return;
+  Step& timed = *(latest_.rbegin() + age);
+  timed.seconds = seconds;
+  const bool is_exact = timed.exact_bytes > 0 && !saves_bytes(timed.exact_bytes, timed.sent_bytes);
+  if (is_exact && exact_s_.size() < kRememberedSteps) exact_s_.push_back(seconds);
+}
+
+/// Divides the time by which the latest steps are shorter than exact ones by the bytes that they save.
+std::optional<double> RunTraffic::measured_s_per_byte() const {
+  std::vector<double> reduced_s, saved_bytes;
+  for (const Step& each : latest_) {
+    if (!each.seconds || !saves_bytes(each.exact_bytes, each.sent_bytes)) continue;
+    reduced_s.push_back(*each.seconds);
+    saved_bytes.push_back(each.exact_bytes - each.sent_bytes);
+  }
+  if (exact_s_.empty() || reduced_s.empty()) return std::nullopt;
+  // The shortest steps are those that save most.
+  std::ranges::sort(saved_bytes, std::ranges::greater());
+  return (lower_quartile(exact_s_) - lower_quartile(reduced_s)) / saved_bytes.at(saved_bytes.size() / 4);
+}
+
+TrafficTotals RunTraffic::totals() const {
+  const std::scoped_lock lock(mutex_);
+  TrafficTotals totals = earlier_;
+  totals.exact_bytes += launch_.exact_bytes;
+  totals.sent_bytes += launch_.sent_bytes;
+
+  // A resumed launch may have no exact step. A measurement then applies to the launches without one.
+  if (const std::optional<double> measured = measured_s_per_byte()) totals.s_per_byte = measured;
+  if (totals.s_per_byte) {
+    const double before_s =
+        earlier_.saved_s.value_or(*totals.s_per_byte * (earlier_.exact_bytes - earlier_.sent_bytes));
+    totals.saved_s = before_s + *totals.s_per_byte * (launch_.exact_bytes - launch_.sent_bytes);
+  }
+
+  const std::int64_t steady_steps = std::min<std::int64_t>(steps_ / 4, std::ssize(latest_));
+  Step steady;
+  for (const Step& each : latest_ | std::views::reverse | std::views::take(steady_steps)) {
+    steady.exact_bytes += each.exact_bytes;
+    steady.sent_bytes += each.sent_bytes;
+  }
+  if (steady.exact_bytes > 0) {
+    totals.steady_steps = steady_steps;
+    totals.steady_share = steady.sent_bytes / steady.exact_bytes;
+  }
+  return totals;
+}
+
+}  // namespace lockstep::comm
