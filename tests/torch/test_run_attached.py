@@ -208,6 +208,14 @@ def test_script_may_create_its_group_again_and_remove_the_run_directory(scripts)
     assert "in the last 12 steps" in log and log.count("running train") == 1
 
 
+def test_job_trains_if_the_run_directory_cannot_be_created(scripts):
+    scripts.write(DDP_SCRIPT, TRAIN, "if rank: os._exit(0)")  # and a peer leaves without a word
+    (scripts.path / "runs").touch()
+    own = {"LOCKSTEP": "int8", "TMPDIR": str(scripts.path)}
+    log, _ = start_ranks(scripts.path, own, own)
+    assert "the results are in lockstep-" in log
+
+
 def test_single_process_says_that_the_variable_has_no_effect(scripts):
     scripts.write(DDP_SCRIPT, TRAIN)
     (log,) = start_ranks(scripts.path, {"LOCKSTEP": "auto"})

@@ -21,7 +21,6 @@ from .._base import job, stop
 from .._base.library import COMMUNICATION, CONFIG, STOPPED, LockstepError
 from .._base.messages import as_error
 from .._base.relaxed.rule import resolve
-from .._base.settings import VARIABLE
 from .._base.torch_private_dispatch import HAS_KERNELS
 from .._base.user_code import is_script_thread
 from . import exits, patches, script
@@ -175,8 +174,6 @@ class Launcher:
         """Notifies the observers of a step."""
         if step == 1:
             self.startup.after_first_step()
-            # A script that trains starts no ranks, but its helpers may have process groups.
-            os.environ.pop(VARIABLE, None)
         self.engine.after_step(step, optimizer)
         gpu_setup.after_step(step)
         if step == 1 and self.options.steps:
@@ -283,6 +280,7 @@ class Launcher:
         """Collective. Writes the results of the run, ends MPI, and returns the exit code."""
         # The cause depends on the script's signal handlers, which ignore() removes.
         cause = self.stop.cause_of_end()
+        self.engine.communication.end_lanes()
         causes = self.groups.world.allgather_object(self.usage.cause(cause))
         reason = MEMORY_STOP if MEMORY_STOP in causes else next(filter(None, causes), "")
         self.directory.tell_reason(reason)

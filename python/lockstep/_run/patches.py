@@ -133,8 +133,9 @@ SUPERVISING = (
     ),
     Patch(
         (CREATE_GROUP, DESTROY_GROUP),
-        "Only with the variable `LOCKSTEP` or `lockstep.attach()`: attaches the rank, and ends the "
-        "run in a process that may never exit.",
+        "Only with settings: keeps a rank's helpers from attaching. With the variable `LOCKSTEP` "
+        "or `lockstep.attach()`, also attaches the rank, and ends the run in a process that may "
+        "never exit.",
     ),
     Patch(
         (ACCELERATE_STATE,),

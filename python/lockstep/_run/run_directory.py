@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import faulthandler
 import glob
 import io
@@ -171,7 +172,9 @@ class RunDirectory:
         # The host that outcome.json reports as failed. If None, it is the host of a lost rank.
         self.blamed_host: str | None = None
         self.aborting = threading.RLock()
-        opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
+        opened = groups.world.allgather_object(
+            self._open_somewhere(options) if self.rank == 0 else None
+        )[0]
         if isinstance(opened, LockstepError):
             if self.has_terminal:
                 kind = "config error" if opened.status == CONFIG else "busy error"
@@ -186,6 +189,7 @@ class RunDirectory:
             self.path = str(Path(options.run_directory or beside).absolute())
         # This host may not be able to create rank 0's path.
         self.path = _created(self.path, beside)
+        self.earlier_runs = self._attached_runs()
         self.disks = Disks(groups.world, Path(self.path))
         try:
             self.log = os.open(
@@ -213,6 +217,14 @@ class RunDirectory:
         if error := _other_settings(options, groups) or differences(options.command, self.disks):
             self.report_common(error, "config error")
             self._end_before_start(error)
+
+    def _open_somewhere(self, options: Options) -> tuple[str, str] | LockstepError:
+        """Like _open(). A job of another launcher does not need the directory, so a full disk must
+        not end it."""
+        opened = self._open(options)
+        if options.is_attached and isinstance(opened, LockstepError):
+            return self._open(dataclasses.replace(options, run_directory=_created()))
+        return opened
 
     @staticmethod
     def _open(options: Options) -> tuple[str, str] | LockstepError:
@@ -251,7 +263,10 @@ class RunDirectory:
 
     def has_attached_ranks(self) -> bool:
         """Returns whether the script has started ranks itself, which have got the settings."""
-        return any(Path(self.path).glob(f"{ATTACHED_RUN_PREFIX}*/{SCRIPT_FILE}"))
+        return not self._attached_runs() <= self.earlier_runs
+
+    def _attached_runs(self) -> set[Path]:
+        return set(Path(self.path).glob(f"{ATTACHED_RUN_PREFIX}*/{SCRIPT_FILE}"))
 
     def left_at_stop(self, name: str) -> Path | None:
         """Returns the newest file of this name that a stop of the script has left, or None. A

@@ -129,7 +129,8 @@ def attach(settings: str = "auto") -> None:
     workers, and before PyTorch 2.5.
 
     Call it on each rank, before or after `init_process_group()`, but before the model is wrapped or
-    sharded. The run ends when the default process group is destroyed, or when the process exits.
+    sharded. The receipt follows when the default process group is destroyed, or when the process
+    exits. The settings stay in effect for the life of the process.
     """
     import torch.distributed as dist
 

@@ -11,7 +11,6 @@ import dataclasses
 import json
 import os
 import socket
-import tempfile
 from collections.abc import Callable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
@@ -58,8 +57,7 @@ def _run_directory() -> str:
     """Returns the run directory, or "" for the usual, numbered one."""
     if parent := os.environ.get("LOCKSTEP_RUN_DIR"):
         return os.path.join(parent, f"{ATTACHED_RUN_PREFIX}{os.getpid()}")
-    is_writable = os.access("runs" if os.path.lexists("runs") else ".", os.W_OK | os.X_OK)
-    return "" if is_writable and not os.path.isfile("runs") else tempfile.mkdtemp("", "lockstep-")
+    return ""
 
 
 def _connect(options: Options, store: Any) -> tuple[Hosts, str]:

@@ -18,7 +18,6 @@ from collections.abc import Callable
 from typing import Any
 
 import torch.distributed as dist
-from torch.optim import Optimizer
 
 from ..._base.group import Group
 from ..._base.library import LockstepError
@@ -33,7 +32,7 @@ from ..run_directory import RunDirectory
 from ..supervision.gpu_position import GpuPosition
 
 INTERVAL_S = 0.5  # between two rounds
-LAST_ROUND_WITHIN_S = 5
+LAST_STEP_WITHIN_S = LAST_ROUND_WITHIN_S = 5
 
 
 def _failure() -> BaseException | None:
@@ -64,17 +63,13 @@ class AttachedRank:
     def install(self, ends_with_group: bool) -> None:
         """Collective. If it `ends_with_group`, the process may never exit in an orderly way."""
         with patches.also_where_imported():
-            self.engine.install(self.steps, self._after_step, lambda _: None)
+            self.engine.install(self.steps, self.engine.after_step, lambda _: None)
             if ends_with_group:
                 patches.wrap(patches.DESTROY_GROUP, self._destroy)
         self.engine.announce("Gloo", {})
         if multiprocessing.parent_process():  # a forked worker calls no exit handlers
             multiprocessing.util.Finalize(None, self.end, exitpriority=0)
         self.thread.start()
-
-    def _after_step(self, step: int, optimizer: Optimizer) -> None:
-        if not self.ended.is_set():
-            self.engine.after_step(step, optimizer)
 
     def _destroy(self, destroy: Callable[..., None], *arguments: Any, **keywords: Any) -> None:
         given = next(iter([*arguments, *keywords.values()]), None)
@@ -97,15 +92,19 @@ class AttachedRank:
             self.results = engine.conclude(control)
 
     def end(self) -> None:
-        """Writes and prints the results, once."""
+        """Writes and prints the results, once. Later steps are served, but not measured."""
         if self.ended.is_set() or os.getpid() != self.groups.world.process:
             return
         failure = _failure()
-        if failure is None:
-            self.engine.log.wait_for_device()
+        # The script may be leaving because of a lost rank or a failed GPU, without an exception.
+        with contextlib.suppress(RuntimeError):
+            self.engine.log.wait_for_device(0 if failure else LAST_STEP_WITHIN_S)
+        self.engine.communication.end_lanes()
         self.ended.set()
         self.engine.interception.passes.stop_tracing()
         self.thread.join(LAST_ROUND_WITHIN_S)
+        self.engine.monitor.sampler.stop()  # even without a last round
+        self.observers.members[:] = [self.engine.interception, *self.engine.others]
         status = "done" if failure is None else "failed"
         self.engine.finish(status, self.results, is_stopped=False)
         if self.directory.rank == 0:

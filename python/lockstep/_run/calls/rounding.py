@@ -42,7 +42,8 @@ class RoundedSum:
             for part, output in zip(call.parts, outputs):
                 if not (sends_zeros or part.is_contiguous()):
                     part.data.copy_(output.view(part.shape))
-        call.count_sent(self.ranks.sent - before)
+        if call.entry is not None:  # the meter has added these bytes to the totals
+            call.entry.counted += self.ranks.sent - before
 
     def _all_reduce(self, flat: list[Tensor]) -> None:
         """Collective. Averages the segments in place, while exact all-reduces sum the gaps."""

@@ -61,6 +61,8 @@ class Replicas:
             if options.reduceOp != dist.ReduceOp.AVG:
                 tensors[0].mul_(self.size())  # so that the later average is the sum
             return None
+        for each in tensors:
+            self.average.meter.count_all_reduce(each)
         # Without a compressor from `auto`, the transfer overlaps the pass, on FSDP's own stream.
         with (
             self.average.clock.blocking(tensors[0].device),

@@ -80,6 +80,7 @@ class Meter:
         format `is_filling` its running RMS, it sends 16 bits."""
         share, ranks = self.share(), self.ranks
         if not ranks.is_counted:
+            self.totals.is_counting = False
             self.context.note_once(
                 "the compressor runs collectives itself, so its bytes are unknown"
             )

@@ -52,7 +52,7 @@ class Lossless(Protocol):
         """Returns whether the lane now sends only changes. `auto` turns that on and off."""
 
     def end(self) -> None:
-        """Notes that the script has ended on all ranks."""
+        """Notes that the script has ended."""
 
 
 @dataclass
@@ -75,6 +75,7 @@ class Context:
     totals: Totals = field(default_factory=Totals)
     twins: Twins = field(default_factory=Twins)
     findings: Findings = field(default_factory=Findings)
+    has_all_findings: bool = False  # those of the other ranks are merged
     has_device_exchange: bool = False
     reasons: set[str] = field(default_factory=set)  # those that warn_not_applied() has printed
     notes: set[str] = field(default_factory=set)  # those that note_once() has printed
@@ -98,14 +99,17 @@ class Context:
         if text := self.ledger.news(self.label):
             self.directory.note(text)
 
-    def conclude(self, group: Group) -> None:
-        """Collective. Ends the lanes, and joins the findings of all ranks, since each audits its
-        own shards."""
+    def end_lanes(self) -> None:
+        """Notes that this rank's script has ended, so that the loss of a peer is no error."""
         for lane in list(self.gathers):
             lane.end()
+
+    def conclude(self, group: Group) -> None:
+        """Collective. Joins the findings of all ranks, since each audits its own shards."""
         has_news = self.findings.flagged or self.findings.failure
         for other in filter(None, group.allgather_object(self.findings if has_news else None)):
             self.findings.merge(other)
+        self.has_all_findings = True
 
     def finish(self, stopped: bool) -> dict[str, object]:
         """Reports and stores what the exchanges have done, and returns fields of summary.json."""

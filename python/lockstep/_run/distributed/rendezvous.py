@@ -246,8 +246,18 @@ def _allow_own_workers(port: int, directory: RunDirectory, options: Options) -> 
 def _pass_on_settings(options: Options) -> None:
     """Lets the ranks that the script may start attach, also if Lockstep is not installed in this
     Python."""
+
+    def create_group(create: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+        """A rank of a larger group starts only helpers, which may have process groups too."""
+        result = create(*arguments, **keywords)
+        if torch.distributed.get_world_size() > 1:
+            os.environ.pop(VARIABLE, None)
+        return result
+
     if not options.inherited:
         return
+    with patches.also_where_imported():
+        patches.wrap(patches.CREATE_GROUP, create_group)
     os.environ[VARIABLE] = options.inherited
     packages = str(Path(OWN_FILES).parent)
     paths = [*filter(None, [os.environ.get("PYTHONPATH")]), packages]

@@ -72,6 +72,6 @@ class Receipt(Observer):
             return
         if text := self.totals.text():
             context.directory.print(f"this run has {text}")
-        if context.findings.steps or context.findings.failure:
+        if context.findings.failure or (context.findings.steps and context.has_all_findings):
             context.directory.print(_audit_text(context.findings))
         context.directory.print(f"the results are in {_shortest_name(context.directory.path)}")

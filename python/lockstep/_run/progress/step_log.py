@@ -37,6 +37,7 @@ from .progress import Progress, for_json
 from .tensorboard import TensorBoard
 
 MOST_TIMES = 1 << 14  # a longer run keeps a uniform sample of its step times
+DEVICE_POLL_S = 0.005
 
 
 def device_of(optimizer: Optimizer) -> torch.device:
@@ -128,14 +129,11 @@ class StepLog(Observer):
             # A limit on the steps means a scaling study, which compares the sizes of the inputs.
             self.inputs.after_step(step)
 
-    def _queue_finished(self, wait: bool = False) -> None:
-        """Moves the steps that their device has completed to `unwritten`. With `wait`, it moves
-        all."""
+    def _queue_finished(self) -> None:
+        """Moves the steps that their device has completed to `unwritten`."""
         while self.pending and self.file is not None:
             line, (device, end), loss = self.pending[0]
-            if device.type == "cuda" and wait:
-                end.synchronize()
-            elif device.type == "cuda" and not end.query():
+            if device.type == "cuda" and not end.query():
                 return
             last_device, start = self.last_end
             if device == last_device:  # the first step includes the start-up, so it has no time
@@ -178,9 +176,13 @@ class StepLog(Observer):
         elif (index := self.sampler.randrange(self.steps)) < MOST_TIMES:
             self.times_ms[index] = step_ms
 
-    def wait_for_device(self) -> None:
-        """Waits until the device has completed all steps. Call it after the script."""
-        self._queue_finished(wait=True)
+    def wait_for_device(self, limit_s: float = math.inf) -> None:
+        """Logs the steps that the device completes within this time. Call it after the script."""
+        deadline = time.monotonic() + limit_s
+        self._queue_finished()
+        while self.pending and time.monotonic() < deadline:
+            time.sleep(DEVICE_POLL_S)
+            self._queue_finished()
 
     def conclude(self, group: Group) -> dict[str, object]:
         """Collective, once. Returns the fields of summary.json that depend on all ranks."""
