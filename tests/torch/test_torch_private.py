@@ -113,6 +113,22 @@ def test_a_gloo_group_needs_no_default_group():
     assert (group.rank(), group.size()) == (0, 1)
 
 
+def test_default_store_is_that_of_the_default_group():
+    store = dist.HashStore()
+    dist.init_process_group("gloo", store=store, rank=0, world_size=1)
+    try:
+        before = store.num_keys()
+        assert [private.default_store(each).add("key", 1) for each in "aba"] == [1, 1, 2]
+        assert store.num_keys() == before + 2
+    finally:
+        dist.destroy_process_group()
+
+
+def test_file_in_which_fsdp1_sums_gradients():
+    path = Path(torch.__file__).parent / "distributed/fsdp" / private_fsdp.FSDP1_SUMS_FILE
+    assert "dist.reduce_scatter" in path.read_text()
+
+
 @pytest.mark.parametrize(
     "source",
     [

@@ -13,6 +13,8 @@ from torch import nn
 from .search import modules_in
 from .torch_private import original_module
 
+FSDP1_SUMS_FILE = "_runtime_utils.py"  # from which FSDP1 sums its gradients
+
 
 def is_fsdp_layer(module: nn.Module) -> bool:
     return hasattr(module, "_get_fsdp_state")

@@ -7,6 +7,7 @@ from typing import Any
 
 from ..._base.relaxed.local_steps import LocalSteps
 from ..._base.relaxed.registry import rules
+from ..._base.torch_private_fsdp import FSDP1_SUMS_FILE
 from ..calls.ledger import BUFFERS, GRADIENTS, OTHER, WEIGHTS
 from ..distributed import ddp, nccl_sockets, sharding
 from ..distributed.context import Context
@@ -15,9 +16,8 @@ from ..distributed.groups import ranks_per_node
 WORTHWHILE_SHARE = 0.1  # of the run time, as in job/bottleneck/rule.h
 AUTO = "--set compress.name=auto compresses if that is faster"
 MILD = ("none", "bf16", "fp16", "int8")  # `auto` can send less than these
-# The files from which these libraries sum their gradients.
+# The files from which DeepSpeed sums its gradients.
 ZERO_FILES = "stage_1_and_2.py", "stage3.py", "coalesced_collectives.py"
-FSDP1_FILE = "_runtime_utils.py"
 
 
 def _for_fsdp(context: Context, parameters: list[Any]) -> list[str]:
@@ -93,7 +93,7 @@ def _for_microbatches(context: Context, parameters: list[Any]) -> list[str]:
         remedy = "--set compress.name=auto sums them once"
     elif any(hasattr(each, "device_mesh") for each in parameters):
         remedy = f"call set_requires_gradient_sync(False) for {early}, if whole gradients fit"
-    elif FSDP1_FILE in sources:
+    elif FSDP1_SUMS_FILE in sources:
         remedy = f"use no_sync() around {early}, if whole gradients fit"
     else:
         remedy = "sum them only after the last microbatch"
