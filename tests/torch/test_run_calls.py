@@ -336,7 +336,7 @@ def test_dashes_after_the_script_are_dropped_once_as_under_torchrun(scripts):
     )
 
 
-def test_spawned_ranks_are_told_that_they_lack_the_settings(scripts):
+def test_forked_ranks_are_told_that_they_lack_the_settings(scripts):
     scripts.write(
         """
         import torch.multiprocessing as mp
@@ -345,7 +345,7 @@ def test_spawned_ranks_are_told_that_they_lack_the_settings(scripts):
         """
     )
     scripts.run("--set=compress.name=auto")
-    assert "`lockstep run -n 2 --set=compress.name=auto train.py`" in scripts.warnings()[0]
+    assert "`LOCKSTEP=compress.name=auto python`" in scripts.warnings()[0]
 
 
 @needs_tracing

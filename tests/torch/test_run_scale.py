@@ -346,6 +346,7 @@ def test_gpu_steps_are_timed_without_waiting(monkeypatch, tmp_path):
         log.after_step(step, SimpleNamespace(param_groups=groups))
     log.flush()  # as the supervising thread does
     assert not waits and len((tmp_path / "metrics.jsonl").read_text().splitlines()) == 3
-    log.close("done", {})
+    log.wait_for_device()
+    log.close("done", log.conclude(world))
     lines = map(json.loads, (tmp_path / "metrics.jsonl").read_text().splitlines())
     assert [line.get("step_ms") for line in lines] == [None, 7, 7, 7, 7]

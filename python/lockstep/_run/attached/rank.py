@@ -98,7 +98,7 @@ class AttachedRank:
         failure = _failure()
         # The script may be leaving because of a lost rank or a failed GPU, without an exception.
         with contextlib.suppress(RuntimeError):
-            self.engine.log.wait_for_device(0 if failure else LAST_STEP_WITHIN_S)
+            self.engine.log.poll_device(0 if failure else LAST_STEP_WITHIN_S)
         self.engine.communication.end_lanes()
         self.ended.set()
         self.engine.interception.passes.stop_tracing()

@@ -176,8 +176,15 @@ class StepLog(Observer):
         elif (index := self.sampler.randrange(self.steps)) < MOST_TIMES:
             self.times_ms[index] = step_ms
 
-    def wait_for_device(self, limit_s: float = math.inf) -> None:
-        """Logs the steps that the device completes within this time. Call it after the script."""
+    def wait_for_device(self) -> None:
+        """Logs the remaining steps once the device has completed them. Call it after the script."""
+        for _, (device, end), _ in self.pending:
+            if device.type == "cuda":
+                end.synchronize()
+        self._queue_finished()
+
+    def poll_device(self, limit_s: float) -> None:
+        """Like wait_for_device(), for a device that may never complete its steps."""
         deadline = time.monotonic() + limit_s
         self._queue_finished()
         while self.pending and time.monotonic() < deadline:
