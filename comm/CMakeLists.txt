@@ -152,6 +152,8 @@ lockstep_library(
       transport/shared_sum.cpp
   LINKS lockstep::core
   PRIVATE_LINKS MPI::MPI_CXX nlohmann_json::nlohmann_json ${CMAKE_DL_LIBS})
+# Every function that takes a vector of copies/avx2_lanes.h is inlined, so its calling convention does not matter.
+target_compile_options(lockstep_comm_hot PRIVATE -Wno-psabi)
 # GPU buffers over NCCL and over mapped memory, and compressed there.
 lockstep_backend_registry(compress/backends.cpp transport/backends.cpp)
 if(LOCKSTEP_CUDA)

@@ -50,10 +50,38 @@ LOCKSTEP_INLINE constexpr std::uint64_t checksum_term(std::uint64_t chunk, std::
   return chunk + (keyed & 0xFFFFFFFF) * (keyed >> 32);
 }
 
-/// The code of single words. All arithmetic is that of a word, so that a CPU's vector holds many lanes.
-template <class WordType, int kMantissaBits>
+/// The values on which the code works: single words. avx2_lanes.h has vectors of them.
+template <class Word>
+struct OneLane {
+  using Value = Word;
+  using Condition = bool;
+  static constexpr int kCount = 1, kBits = 8 * sizeof(Word);
+
+  // The shifts are shorter than a word. Saying so lets the compiler vectorise them without widening.
+  LOCKSTEP_INLINE static constexpr Word left(Word x, int bits) {
+    return static_cast<Word>(x << (bits & (kBits - 1)));
+  }
+  LOCKSTEP_INLINE static constexpr Word right(Word x, int bits) {
+    return static_cast<Word>(x >> (bits & (kBits - 1)));
+  }
+
+  LOCKSTEP_INLINE static Word load(const Word* words) { return *words; }
+  LOCKSTEP_INLINE static void store(Word value, Word* words) { *words = value; }
+  LOCKSTEP_INLINE static void store_flags(bool condition, std::uint8_t* flags) {
+    *flags = condition ? 0xFF : 0;
+  }
+  LOCKSTEP_INLINE static Word sum(Word value) { return value; }
+};
+
+/// The code of words. All arithmetic is that of a word, so that a CPU's vector holds many lanes.
+template <class WordType, int kMantissaBits, class LanesType = OneLane<WordType>>
 struct Rice {
   using Word = WordType;
+  using Lanes = LanesType;
+  using Value = typename Lanes::Value;
+  using Condition = typename Lanes::Condition;
+  template <class OtherLanes>
+  using With = Rice<Word, kMantissaBits, OtherLanes>;
   static constexpr int kBits = 8 * sizeof(Word), kRowBytes = kLanes * sizeof(Word);
   static constexpr Word kLongestUnary = 8, kMostPlainBits = kBits - 5;
 
@@ -64,87 +92,92 @@ struct Rice {
     Word low[kLanes], high[kLanes];      ///< the states after the last row
   };
 
+  /// Returns this word in all lanes.
+  LOCKSTEP_INLINE static constexpr Value all(Word word) { return static_cast<Value>(Value{} + word); }
+
   /// A word's code, with the first bit lowest. That of an *escape* says that the stream has the new word.
   struct Symbol {
-    Word bits, length;
-    bool is_escape;
+    Value bits, length;
+    Condition is_escape;
   };
 
   /// The newest symbol is in the lowest bits. Between two rows, `high` is never 0.
   struct State {
-    Word low = 0, high = 1;
+    Value low = all(0), high = all(1);
   };
 
-  // The shifts are shorter than a word. Saying so lets the compiler vectorise them without widening.
-  LOCKSTEP_INLINE static constexpr Word left(Word x, int bits) {
-    return static_cast<Word>(x << (bits & (kBits - 1)));
+  template <class Bits>
+  LOCKSTEP_INLINE static constexpr Value left(Value x, Bits bits) {
+    return Lanes::left(x, bits);
   }
-  LOCKSTEP_INLINE static constexpr Word right(Word x, int bits) {
-    return static_cast<Word>(x >> (bits & (kBits - 1)));
+  template <class Bits>
+  LOCKSTEP_INLINE static constexpr Value right(Value x, Bits bits) {
+    return Lanes::right(x, bits);
   }
 
   LOCKSTEP_INLINE static constexpr int code_bytes(int stream_words) {
     return static_cast<int>(aligned(sizeof(TileHeader) + sizeof(Word) * static_cast<unsigned>(stream_words)));
   }
 
-  LOCKSTEP_INLINE static constexpr Word delta_of(Word now, Word old) {
-    const Word change = now - old;
-    return left(change, 1) ^ static_cast<Word>(0 - right(change, kBits - 1));
+  LOCKSTEP_INLINE static constexpr Value delta_of(Value now, Value old) {
+    const Value change = now - old;
+    return left(change, 1) ^ static_cast<Value>(0 - right(change, kBits - 1));
   }
-  LOCKSTEP_INLINE static constexpr Word changed_by(Word delta, Word old) {
-    return old + (right(delta, 1) ^ static_cast<Word>(0 - (delta & 1)));
+  LOCKSTEP_INLINE static constexpr Value changed_by(Value delta, Value old) {
+    return old + (right(delta, 1) ^ static_cast<Value>(0 - (delta & 1)));
   }
-  LOCKSTEP_INLINE static constexpr Word exponent_of(Word word) {
+  LOCKSTEP_INLINE static constexpr Value exponent_of(Value word) {
     return right(left(word, 1), kMantissaBits + 1);
   }
   /// Returns the Rice parameter. A zero, such as padding or a pruned weight, usually stays zero.
-  LOCKSTEP_INLINE static constexpr Word plain_bits(Word pivot, Word exponent) {
-    const Word bits = (pivot < exponent ? exponent : pivot) - exponent;
-    const Word most = exponent == 0 ? 0 : kMostPlainBits;
+  LOCKSTEP_INLINE static constexpr Value plain_bits(Value pivot, Value exponent) {
+    const Value bits = (pivot < exponent ? exponent : pivot) - exponent;
+    const Value most = exponent == 0 ? all(0) : all(kMostPlainBits);
     return bits < most ? bits : most;
   }
   /// Returns the quotient from which on a delta escapes, so that each symbol is shorter than a word.
-  LOCKSTEP_INLINE static constexpr Word unary_limit(Word plain) {
-    const Word room = kBits - 1 - plain;
-    return room < kLongestUnary ? room : kLongestUnary;
+  LOCKSTEP_INLINE static constexpr Value unary_limit(Value plain) {
+    const Value room = kBits - 1 - plain;
+    return room < kLongestUnary ? room : all(kLongestUnary);
   }
 
   /// The quotient is coded as that many zeros and a one, and the remainder follows.
-  LOCKSTEP_INLINE static constexpr Symbol symbol_of(Word delta, Word plain) {
-    const Word quotient = right(delta, plain), limit = unary_limit(plain);
-    const Word bits = left(left(delta - left(quotient, plain), 1) | 1, quotient),
-               length = quotient + 1 + plain;
-    const bool is_escape = quotient >= limit;
-    return {is_escape ? Word{0} : bits, is_escape ? limit : length, is_escape};
+  LOCKSTEP_INLINE static constexpr Symbol symbol_of(Value delta, Value plain) {
+    const Value quotient = right(delta, plain), limit = unary_limit(plain);
+    const Value bits = left(left(delta - left(quotient, plain), 1) | 1, quotient),
+                length = quotient + 1 + plain;
+    const Condition is_escape = quotient >= limit;
+    return {is_escape ? Value{} : bits, is_escape ? limit : length, is_escape};
   }
   /// Reads the symbol in the lowest bits of a word. Its `bits` are the delta, unless it is an escape.
-  LOCKSTEP_INLINE static constexpr Symbol read_symbol(Word low, Word plain) {
+  LOCKSTEP_INLINE static constexpr Symbol read_symbol(Value low, Value plain) {
     // Counts the trailing zeros of a byte as a population count, for which AVX2 has no instruction.
-    const Word zeros = (low - 1) & ~low & 0xFF, pairs = zeros - (right(zeros, 1) & 0x55);
-    const Word fours = (pairs & 0x33) + (right(pairs, 2) & 0x33), quotient = (fours + right(fours, 4)) & 0x0F;
-    const Word remainder = right(low, quotient + 1) & static_cast<Word>(left(1, plain) - 1);
-    const Word limit = unary_limit(plain), length = quotient + 1 + plain;
-    const bool is_escape = quotient >= limit;
-    return {static_cast<Word>(left(quotient, plain) | remainder), is_escape ? limit : length, is_escape};
+    const Value zeros = (low - 1) & ~low & 0xFF, pairs = zeros - (right(zeros, 1) & 0x55);
+    const Value fours = (pairs & 0x33) + (right(pairs, 2) & 0x33),
+                quotient = (fours + right(fours, 4)) & 0x0F;
+    const Value remainder = right(low, quotient + 1) & static_cast<Value>(left(all(1), plain) - 1);
+    const Value limit = unary_limit(plain), length = quotient + 1 + plain;
+    const Condition is_escape = quotient >= limit;
+    return {static_cast<Value>(left(quotient, plain) | remainder), is_escape ? limit : length, is_escape};
   }
 
   /// Returns whether `low` must move to the stream before a symbol is added.
-  LOCKSTEP_INLINE static constexpr bool is_full(State state, Word length) {
+  LOCKSTEP_INLINE static constexpr Condition is_full(State state, Value length) {
     return right(state.high, kBits - length) != 0;
   }
   /// Returns the state with a symbol added, and without `low` if it was full.
   LOCKSTEP_INLINE static constexpr State pushed(State state, Symbol symbol) {
-    const bool moves = is_full(state, symbol.length);
-    const Word low = moves ? state.high : state.low, high = moves ? Word{0} : state.high;
-    return {static_cast<Word>(left(low, symbol.length) | symbol.bits),
-            static_cast<Word>(left(high, symbol.length) | right(low, kBits - symbol.length))};
+    const Condition moves = is_full(state, symbol.length);
+    const Value low = moves ? state.high : state.low, high = moves ? Value{} : state.high;
+    return {static_cast<Value>(left(low, symbol.length) | symbol.bits),
+            static_cast<Value>(left(high, symbol.length) | right(low, kBits - symbol.length))};
   }
   /// Returns the state without its newest symbol. If its `high` is then 0, it needs refilled().
-  LOCKSTEP_INLINE static constexpr State popped(State state, Word length) {
-    return {static_cast<Word>(right(state.low, length) | left(state.high, kBits - length)),
+  LOCKSTEP_INLINE static constexpr State popped(State state, Value length) {
+    return {static_cast<Value>(right(state.low, length) | left(state.high, kBits - length)),
             right(state.high, length)};
   }
-  LOCKSTEP_INLINE static constexpr State refilled(State state, Word word) {
+  LOCKSTEP_INLINE static constexpr State refilled(State state, Value word) {
     return {state.high == 0 ? word : state.low, state.high == 0 ? state.low : state.high};
   }
 
@@ -156,8 +189,8 @@ struct Rice {
   LOCKSTEP_INLINE static void take_sample(int sample, const Word* now, const Word* old,
                                           const std::uint8_t* rows, int count, Samples& samples) {
     const int word = rows[sample * count / kSamples] * kLanes + sample * 37 % kLanes;
-    samples.deltas[sample] = delta_of(now[word], old[word]);
-    samples.exponents[sample] = exponent_of(old[word]);
+    samples.deltas[sample] = With<OneLane<Word>>::delta_of(now[word], old[word]);
+    samples.exponents[sample] = With<OneLane<Word>>::exponent_of(old[word]);
   }
   /// Returns the least candidate for the pivot. Updates of bf16 weights are often far below the last place.
   LOCKSTEP_INLINE static int first_pivot(const Samples& samples) {
@@ -168,13 +201,14 @@ struct Rice {
   }
   /// Returns kPivots * the bits of the samples + `candidate`, so that the least value names the best one.
   LOCKSTEP_INLINE static int ranked_cost(const Samples& samples, int first, int candidate) {
-    const auto pivot = static_cast<Word>(first + candidate);
-    Word bits = 0;
-    for (int i = 0; i < kSamples; ++i) {
-      Symbol symbol = symbol_of(samples.deltas[i], plain_bits(pivot, samples.exponents[i]));
-      bits += static_cast<Word>(symbol.length + (symbol.is_escape ? kBits : 0));
+    const Value pivot = all(static_cast<Word>(first + candidate));
+    Value bits = {};
+    for (int i = 0; i < kSamples; i += Lanes::kCount) {
+      const Value plain = plain_bits(pivot, Lanes::load(samples.exponents + i));
+      Symbol symbol = symbol_of(Lanes::load(samples.deltas + i), plain);
+      bits += static_cast<Value>(symbol.length + (symbol.is_escape ? all(kBits) : all(0)));
     }
-    return static_cast<int>(bits) * kPivots + candidate;
+    return static_cast<int>(Lanes::sum(bits)) * kPivots + candidate;
   }
 };
 

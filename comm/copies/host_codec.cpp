@@ -11,7 +11,9 @@
 #include <cstring>
 #include <limits>
 #include <span>
+#include <type_traits>
 
+#include "comm/copies/avx2_lanes.h"
 #include "comm/copies/packing.h"
 #include "core/cpu_dispatch.h"
 
@@ -30,12 +32,19 @@ LOCKSTEP_INLINE std::uint64_t chunk_at(const std::uint8_t* bytes, std::int64_t i
 // GCC does not vectorise a loop that has a const variable of a struct, so those below are not const.
 
 /// The states of all lanes.
-template <class Word>
+template <class Code>
 struct States {
-  alignas(64) Row<Word> low, high;
-};
+  using Lanes = Code::Lanes;
+  alignas(64) Row<typename Code::Word> low, high;
 
-LOCKSTEP_INLINE std::uint8_t flag(bool condition) { return condition ? 0xFF : 0; }
+  [[nodiscard]] LOCKSTEP_INLINE Code::State at(std::size_t lane) const {
+    return {Lanes::load(&low[lane]), Lanes::load(&high[lane])};
+  }
+  LOCKSTEP_INLINE void set(std::size_t lane, Code::State state) {
+    Lanes::store(state.low, &low[lane]);
+    Lanes::store(state.high, &high[lane]);
+  }
+};
 
 /// Returns a bit for each of 64 flags.
 LOCKSTEP_INLINE std::uint64_t bits_of(const Row<std::uint8_t>& flags) {
@@ -95,18 +104,19 @@ LOCKSTEP_INLINE int choose_pivot(const Word* now, const Word* old, const std::ui
 
 /// Adds a row to the states, and returns the new end of the stream: the full words, and then the escapes.
 template <class Code, class Word>
-LOCKSTEP_INLINE Word* encode_row(const Word* now, const Word* old, Word pivot, States<Word>& states,
+LOCKSTEP_INLINE Word* encode_row(const Word* now, const Word* old, Word pivot, States<Code>& states,
                                  Word* stream) {
   alignas(64) const Row<Word> lows = states.low;
   alignas(64) Row<std::uint8_t> are_full, are_escapes;
-  for (std::size_t lane = 0; lane < kLanes; ++lane) {
-    const Word plain = Code::plain_bits(pivot, Code::exponent_of(old[lane]));
-    auto symbol = Code::symbol_of(Code::delta_of(now[lane], old[lane]), plain);
-    typename Code::State before{states.low[lane], states.high[lane]}, after = Code::pushed(before, symbol);
-    states.low[lane] = after.low;
-    states.high[lane] = after.high;
-    are_full[lane] = flag(Code::is_full(before, symbol.length));
-    are_escapes[lane] = flag(symbol.is_escape);
+  using Lanes = Code::Lanes;
+  for (std::size_t lane = 0; lane < kLanes; lane += Lanes::kCount) {
+    const auto earlier = Lanes::load(old + lane);
+    const auto plain = Code::plain_bits(Code::all(pivot), Code::exponent_of(earlier));
+    auto symbol = Code::symbol_of(Code::delta_of(Lanes::load(now + lane), earlier), plain);
+    auto before = states.at(lane);
+    states.set(lane, Code::pushed(before, symbol));
+    Lanes::store_flags(Code::is_full(before, symbol.length), &are_full[lane]);
+    Lanes::store_flags(symbol.is_escape, &are_escapes[lane]);
   }
   stream = Packing<Word>::pack(lows.data(), bits_of(are_full), stream);
   for (std::uint64_t lanes = bits_of(are_escapes); lanes != 0; lanes &= lanes - 1)
@@ -126,8 +136,8 @@ LOCKSTEP_HOT_LOOP int encode_tile(const std::uint8_t* values, const std::uint8_t
   typename Code::TileHeader header{};
   header.pivot = choose_pivot<Code>(now, old, rows.data(), count);
   const auto pivot = static_cast<Word>(header.pivot);
-  States<Word> states{};
-  states.high.fill(typename Code::State().high);
+  States<Code> states{};
+  for (std::size_t lane = 0; lane < kLanes; lane += Code::Lanes::kCount) states.set(lane, {});
   auto* const stream = reinterpret_cast<Word*>(code + sizeof header);
   Word* end = stream;
   for (const int row : std::span(rows).first(static_cast<std::size_t>(count))) {
@@ -147,31 +157,30 @@ LOCKSTEP_HOT_LOOP int encode_tile(const std::uint8_t* values, const std::uint8_t
 
 /// The inverse of encode_row(). Returns the words that remain, or a negative number if there were too few.
 template <class Code, class Word>
-LOCKSTEP_INLINE int decode_row(Word* weights, Word pivot, States<Word>& states, const Word* stream,
+LOCKSTEP_INLINE int decode_row(Word* weights, Word pivot, States<Code>& states, const Word* stream,
                                int words) {
   alignas(64) Row<Word> refills;
   alignas(64) Row<std::uint8_t> are_empty, are_escapes;
-  for (std::size_t lane = 0; lane < kLanes; ++lane) {
-    const Word plain = Code::plain_bits(pivot, Code::exponent_of(weights[lane]));
-    auto symbol = Code::read_symbol(states.low[lane], plain);
-    auto state = Code::popped({states.low[lane], states.high[lane]}, symbol.length);
-    weights[lane] = Code::changed_by(symbol.bits, weights[lane]);
-    states.low[lane] = state.low;
-    states.high[lane] = state.high;
-    are_escapes[lane] = flag(symbol.is_escape);
+  using Lanes = Code::Lanes;
+  for (std::size_t lane = 0; lane < kLanes; lane += Lanes::kCount) {
+    const auto earlier = Lanes::load(weights + lane);
+    const auto plain = Code::plain_bits(Code::all(pivot), Code::exponent_of(earlier));
+    auto state = states.at(lane);
+    auto symbol = Code::read_symbol(state.low, plain);
+    states.set(lane, Code::popped(state, symbol.length));
+    Lanes::store(Code::changed_by(symbol.bits, earlier), weights + lane);
+    Lanes::store_flags(symbol.is_escape, &are_escapes[lane]);
   }
-  for (std::size_t lane = 0; lane < kLanes; ++lane) are_empty[lane] = flag(states.high[lane] == 0);
+  for (std::size_t lane = 0; lane < kLanes; lane += Lanes::kCount)
+    Lanes::store_flags(states.at(lane).high == 0, &are_empty[lane]);
   const std::uint64_t empty = bits_of(are_empty), escapes = bits_of(are_escapes);
   words -= std::popcount(empty) + std::popcount(escapes);
   if (words < 0) return words;
   const Word* next = Packing<Word>::unpack(stream + words, empty, refills.data());
   for (std::uint64_t lanes = escapes; lanes != 0; lanes &= lanes - 1)
     weights[std::countr_zero(lanes)] = *next++;
-  for (std::size_t lane = 0; lane < kLanes; ++lane) {
-    auto state = Code::refilled({states.low[lane], states.high[lane]}, refills[lane]);
-    states.low[lane] = state.low;
-    states.high[lane] = state.high;
-  }
+  for (std::size_t lane = 0; lane < kLanes; lane += Lanes::kCount)
+    states.set(lane, Code::refilled(states.at(lane), Lanes::load(&refills[lane])));
   return words;
 }
 
@@ -182,7 +191,7 @@ LOCKSTEP_HOT_LOOP void decode_tile(const std::uint8_t* code, int bytes, std::uin
   typename Code::TileHeader header{};
   std::memcpy(&header, code, sizeof header);
   const auto pivot = static_cast<Word>(header.pivot);
-  States<Word> states{std::to_array(header.low), std::to_array(header.high)};
+  States<Code> states{std::to_array(header.low), std::to_array(header.high)};
   const auto* const stream = reinterpret_cast<const Word*>(code + sizeof header);
   for (int row = bytes / Code::kRowBytes - 1; row >= 0 && header.words >= 0; --row) {
     if ((header.rows[row / 32] >> row % 32 & 1) == 0) continue;
@@ -191,6 +200,21 @@ LOCKSTEP_HOT_LOOP void decode_tile(const std::uint8_t* code, int bytes, std::uin
     header.words = decode_row<Code>(weights, pivot, states, stream, header.words);
   }
 }
+
+#if LOCKSTEP_TARGET_CLONES
+template <class Code>
+using ForAvx2 = std::conditional_t<Code::kBits == 16, typename Code::template With<Avx2Lanes>, Code>;
+#else
+template <class Code>
+using ForAvx2 = Code;
+#endif
+
+template <class Code>
+using Encoders = Clones<encode_tile<Code>, encode_tile<ForAvx2<Code>>, encode_tile<Code>, int,
+                        const std::uint8_t*, const std::uint8_t*, int, std::uint8_t*>;
+template <class Code>
+using Decoders = Clones<decode_tile<Code>, decode_tile<ForAvx2<Code>>, decode_tile<Code>, void,
+                        const std::uint8_t*, int, std::uint8_t*>;
 
 }  // namespace
 
@@ -203,8 +227,7 @@ void survey_on_host(const Launch& launch) {
 
 void encode_on_host(Job& job) {
   const Part& part = job.part;
-  const auto encode =
-      with_code(job.header.layout, []<class Code>(Code) { return vectorised<encode_tile<Code>>; });
+  const auto encode = with_code(job.header.layout, []<class Code>(Code) { return &Encoders<Code>::widest; });
   std::int64_t length = directory_bytes(part.size);
   std::memset(part.code, 0, static_cast<std::size_t>(length));
   for (std::int64_t tile = 0; tile < tiles_in(part.size); ++tile) {
@@ -224,8 +247,7 @@ void encode_on_host(Job& job) {
 
 void decode_on_host(Job& job) {
   const Part& part = job.part;
-  const auto decode =
-      with_code(job.header.layout, []<class Code>(Code) { return vectorised<decode_tile<Code>>; });
+  const auto decode = with_code(job.header.layout, []<class Code>(Code) { return &Decoders<Code>::widest; });
   std::int64_t offset = directory_bytes(part.size);
   for (std::int64_t tile = 0; tile < tiles_in(part.size); ++tile) {
     std::uint8_t* const values = part.values + tile * kTileBytes;

@@ -201,14 +201,14 @@ class TimedRun {
 TEST(RunTraffic, the_time_saved_ignores_the_start_and_evaluations) {
   TimedRun run;
   run.make_steps(2, 1000, 30);
-  run.make_steps(3, 1000);
+  run.make_steps(4, 1000);
   run.make_steps(1, 250, 60);
-  run.make_steps(94, 250);
+  run.make_steps(93, 250);
   const TrafficTotals totals = run.totals();
-  EXPECT_NEAR(totals.saved_s.value_or(0), 95 * 0.75, 1e-9);
+  EXPECT_NEAR(totals.saved_s.value_or(0), 94 * 0.75, 1e-9);
   EXPECT_EQ(totals.text(),
-            "sent 28.8 kB instead of 100 kB (28.8 %), and 25 % in the last 25 steps; that has saved an "
-            "estimated 71.2 s");
+            "sent 29.5 kB instead of 100 kB (29.5 %), and 25 % in the last 25 steps; that has saved an "
+            "estimated 70.5 s");
 }
 
 TEST(RunTraffic, slower_steps_are_reported_as_a_cost) {

@@ -118,7 +118,7 @@ def test_default_store_is_that_of_the_default_group():
     dist.init_process_group("gloo", store=store, rank=0, world_size=1)
     try:
         before = store.num_keys()
-        assert [private.default_store(each).add("key", 1) for each in "aba"] == [1, 1, 2]
+        assert [private_dispatch.default_store(each).add("key", 1) for each in "aba"] == [1, 1, 2]
         assert store.num_keys() == before + 2
     finally:
         dist.destroy_process_group()

@@ -471,11 +471,6 @@ def gloo_creator() -> Callable[[Any, Any], Any] | None:
     return registry._plugins["GLOO"].creator_fn  # type: ignore[no-any-return]
 
 
-def default_store(prefix: str) -> Any:
-    """Returns the store of the default process group, for keys that begin with the prefix."""
-    return vars(dist)["PrefixStore"](prefix, dist.distributed_c10d._get_default_store())
-
-
 def gloo_device(interface: str, address: str) -> Any:
     """Returns a Gloo device, whose port and thread several groups can share. It listens on the
     network interface with this name, or on the address if that is empty."""

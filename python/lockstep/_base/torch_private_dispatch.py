@@ -213,3 +213,8 @@ def is_default_device_mode(mode: object) -> bool:
     """Returns whether a mode is that of torch.set_default_device() or `with torch.device()`. It
     keeps itself outermost."""
     return type(mode).__name__ == "DeviceContext"
+
+
+def default_store(prefix: str) -> Any:
+    """Returns the store of the default process group, for keys that begin with the prefix."""
+    return vars(dist)["PrefixStore"](prefix, dist.distributed_c10d._get_default_store())

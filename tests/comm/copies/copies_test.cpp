@@ -41,6 +41,7 @@ class LaggingProcessor final : public Processor {
   }
   void decode(const Launch& launch, int /*count*/) override {
     then([job = launch.jobs] {
+      if (job->part.size == 0) return;  // the kernel has no tile then
       Bytes code(static_cast<std::size_t>(longest_code(job->part.size) + kCodeSlack));
       const std::int64_t fitting = std::min(job->header.length, job->part.capacity);
       std::copy_n(job->spill, job->header.length - fitting,

@@ -17,10 +17,11 @@ from typing import TYPE_CHECKING, Any
 
 import torch.distributed as dist
 
-from ..._base import job, torch_private
+from ..._base import job
 from ..._base.library import COMMUNICATION, LockstepError
 from ..._base.run_files import ATTACHED_RUN_PREFIX
 from ..._base.settings import VARIABLE
+from ..._base.torch_private_dispatch import default_store
 from ..options import Options
 from .roll_call import RollCall
 
@@ -97,7 +98,7 @@ def _connect_all(
 def join(options: Options, have_just_met: bool, warn: Callable[[str], None]) -> AttachedRank | None:
     """Collective over the ranks that have the variable. Returns None unless all have attached."""
     ranks = dist.get_world_size()
-    store = torch_private.default_store("lockstep")
+    store = default_store("lockstep")
     arrived, connected = RollCall(store, "arrived", ranks), RollCall(store, "connected", ranks)
     result = None
     # The store ends with the rank that serves it, which may not wait for this one.
