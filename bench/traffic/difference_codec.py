@@ -28,7 +28,9 @@ CASES = (torch.bfloat16, 2e-5), (torch.bfloat16, 3e-4), (torch.float32, 2e-5)
 
 
 def seconds(function: Callable[[], object], device: torch.device) -> float:
-    synchronize = torch.cuda.synchronize if device.type == "cuda" else lambda: None
+    synchronize: Callable[[], None] = (
+        torch.cuda.synchronize if device.type == "cuda" else lambda: None
+    )
     synchronize()
     began = time.perf_counter()
     function()

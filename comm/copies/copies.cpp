@@ -93,19 +93,19 @@ void Copies::send(const Offer& offer) {
   });
 }
 
-void Copies::receive(std::span<const Part> given) {
-  assert(given.size() + 1 == sources_.size());
-  std::vector<std::pair<Part, std::uint8_t*>> parts;
+void Copies::receive(std::span<const Part> parts) {
+  assert(parts.size() + 1 == sources_.size());
+  std::vector<std::pair<Part, std::uint8_t*>> with_spills;
   std::int64_t largest = 0;
-  for (const Part& each : given) {
-    const std::size_t source = parts.size() + 1;
-    parts.emplace_back(each, spill_for(source, each));
+  for (const Part& each : parts) {
+    const std::size_t source = with_spills.size() + 1;
+    with_spills.emplace_back(each, spill_for(source, each));
     largest = std::max(largest, each.size);
     if (each.size > 0) processor_->copy(each.header, &job(source).header, sizeof(Header));
   }
-  then([this, parts = std::move(parts), moment = now_] {
+  then([this, with_spills = std::move(with_spills), moment = now_] {
     for (std::size_t source = 1; source < sources_.size(); ++source) {
-      std::tie(job(source).part, job(source).spill) = parts[source - 1];
+      std::tie(job(source).part, job(source).spill) = with_spills[source - 1];
       if (job(source).part.size == 0) continue;
       if (!processor_->is_immediate()) check_header(source);
       attach_copy(source, moment);
@@ -113,7 +113,7 @@ void Copies::receive(std::span<const Part> given) {
     }
   });
   if (largest == 0) return;
-  processor_->decode({.jobs = &job(1), .values = nullptr, .size = largest}, static_cast<int>(given.size()));
+  processor_->decode({.jobs = &job(1), .values = nullptr, .size = largest}, static_cast<int>(parts.size()));
   if (!processor_->is_immediate()) then([this] { verify(); });
 }
 

@@ -65,7 +65,8 @@ LOCKSTEP_INLINE std::uint64_t bits_of(const Row<std::uint8_t>& flags) {
 template <class Word>
 LOCKSTEP_INLINE void prefetch_next_tile(const Word* row) {
   for (std::size_t line = 0; line < sizeof(Row<Word>); line += 64)
-    __builtin_prefetch(row + (kTileBytes + line) / sizeof(Word), /*rw=*/0, /*locality=*/2);
+    __builtin_prefetch(reinterpret_cast<const std::uint8_t*>(row) + kTileBytes + line, /*rw=*/0,
+                       /*locality=*/2);
 }
 
 LOCKSTEP_HOT_LOOP std::uint64_t tile_checksum(const std::uint8_t* values, std::int64_t tile, int bytes) {

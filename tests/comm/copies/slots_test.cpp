@@ -44,7 +44,7 @@ TEST(SlotChoice, activations_and_rare_gathers_get_none) {
     for (const unsigned pass : {0U, 1U})
       EXPECT_EQ(choice.choose(sighting(1 + step, 0, step, 2 * step + pass), kRoom), kNoSlot);
     if (step % (SlotChoice::kGhostSteps + 1) == 0) {
-      EXPECT_EQ(choice.choose(sighting(0, 0, step, 2 * step), kRoom), kNoSlot);
+      EXPECT_EQ(choice.choose(sighting(0, 0, step, std::int64_t{2} * step), kRoom), kNoSlot);
     }
   }
 }

@@ -99,7 +99,8 @@ class Deferral:
         self.is_on = self.has_ended = self.is_within_step = self.is_releasing = False
         self.obstacle = ""  # what this rank has found
         self.steps = 0
-        methods = {READY: self._ready, EPILOGUE: self._epilogue, **dict.fromkeys(USERS, self._use)}
+        methods: dict[str, Callable[..., Any]] = dict.fromkeys(USERS, self._use)
+        methods.update({READY: self._ready, EPILOGUE: self._epilogue})
         for name in methods.keys() & dir(optimizer):
             setattr(optimizer, name, functools.partial(methods[name], getattr(optimizer, name)))
 

@@ -40,7 +40,7 @@ class HeldGradients:
         self.chunks, self.place = len(node), node.index(ranks.rank)
         # Gloo needs the same calls on all nodes, so each cuts its pieces as the fullest one does.
         self.most_chunks = max(map(ranks.hosts.count, ranks.hosts))
-        self.held: dict[object, Held] = {}
+        self.held: dict[Tensor, Held] = {}
         self.waiting: list[tuple[Tensor, Tensor]] = []  # gradients, each with its chunk
         self.waiting_values = 0
 
@@ -50,7 +50,7 @@ class HeldGradients:
         piece = min(sum(chunks) * self.chunks, PIECE_VALUES) if self.most_chunks > 1 else 0
         return sum(chunks) * self.dtype.itemsize + PIECE_BYTES * piece
 
-    def add(self, key: object, gradient: Tensor) -> None:
+    def add(self, key: Tensor, gradient: Tensor) -> None:
         """Collective. Adds a gradient to the node's sum, at the latest in complete()."""
         if key not in self.held:
             dtype = torch.promote_types(self.dtype, gradient.dtype)
@@ -88,7 +88,7 @@ class HeldGradients:
     def _columns(self, values: slice) -> slice:
         return slice(math.ceil(values.start / self.chunks), math.ceil(values.stop / self.chunks))
 
-    def take(self, key: object, gradient: Tensor | None) -> Tensor:
+    def take(self, key: Tensor, gradient: Tensor | None) -> Tensor:
         """Returns the gradient, or zeros, with the held chunk added. It forgets that."""
         assert not self.waiting
         chunk, shape, dtype = self.held.pop(key)

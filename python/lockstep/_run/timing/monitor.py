@@ -103,7 +103,8 @@ class Monitor(Observer):
         self.progress = progress
         self.timeline = Timeline()
         self.waits = Waits(self.timeline, models, self.ranks, gpu, groups.entrance)
-        self.restart, nonfinite, mistakes = supervision or (None, None, None)
+        restart, nonfinite, mistakes = supervision or (None, None, None)
+        self.restart: Restart | None = restart
         self.phases = Phases(self.timeline, self.waits, progress, nonfinite, mistakes)
         self.sampler = lines.LineSampler(self.timeline.add_sample)
         self.rounds = 0
