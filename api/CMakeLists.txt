@@ -26,6 +26,6 @@ set_target_properties(
 # For PyTorch models the command needs the library and the Python package, laid out as in an installed prefix.
 add_dependencies(lockstep lockstep_shared)
 file(MAKE_DIRECTORY "${PROJECT_BINARY_DIR}/share/lockstep/python")
-foreach(name lockstep lockstep_autoload lockstep_autoload-1.dist-info)
+foreach(name lockstep lockstep_autoload lockstep_autoload.egg-info)
   file(CREATE_LINK "${PROJECT_SOURCE_DIR}/python/${name}" "${PROJECT_BINARY_DIR}/share/lockstep/python/${name}" SYMBOLIC)
 endforeach()

@@ -121,7 +121,7 @@ install(FILES "${package}.cmake" "${package}Version.cmake" DESTINATION lib/cmake
 
 # Without the files that running them in the source tree creates.
 install(DIRECTORY "${PROJECT_SOURCE_DIR}/python" "${PROJECT_SOURCE_DIR}/examples" DESTINATION share/lockstep
-        FILES_MATCHING REGEX "[.](cpp|jsonl|md|py|txt|typed|yaml)$" PATTERN METADATA
+        FILES_MATCHING REGEX "[.](cpp|jsonl|md|py|txt|typed|yaml)$" PATTERN PKG-INFO
         REGEX "/(__pycache__|build|runs|[.][^/]*)$" EXCLUDE)
 
 # The sources that python/lockstep/_run/compression/gpu_kernels.py compiles with NVRTC, also in a build without CUDA.
