@@ -43,7 +43,8 @@ def _options_of(settings: str) -> Options | None:
     try:
         return Options.of_attached_rank(ask_private("attached_settings", os.fsencode(settings)))
     except LockstepError as error:
-        os.write(2, f"lockstep: config error in {VARIABLE}: {error}\n".encode(errors="replace"))
+        problem = str(error).removeprefix("--set: ")
+        os.write(2, f"lockstep: config error in {VARIABLE}: {problem}\n".encode(errors="replace"))
         sys.exit(error.status)
 
 
