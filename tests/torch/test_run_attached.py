@@ -15,7 +15,7 @@ import torch
 from conftest import PROGRAM, launch
 from scripted import DDP_SCRIPT
 
-pytestmark = pytest.mark.skipif(torch.__version__ < "2.9", reason="needs all of the engine")
+pytestmark = pytest.mark.skipif(torch.__version__ < "2.9", reason="cannot trace gradients")
 PACKAGES = PROGRAM.parent / "share/lockstep/python"
 TRAIN = """
 for _ in range(24):

@@ -4,7 +4,7 @@ import pytest
 import torch
 from scripted import DDP_SCRIPT
 
-pytestmark = pytest.mark.skipif(torch.__version__ < "2.9", reason="needs all of the engine")
+pytestmark = pytest.mark.skipif(torch.__version__ < "2.9", reason="cannot trace gradients")
 MODEL_BYTES = 4 * (2 * 64 * 96 + 96 + 64)
 
 
