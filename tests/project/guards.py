@@ -158,7 +158,7 @@ GUARDS = (
     Guard(
         "a mismatched gather is the backend's",
         "calls/gathers.py",
-        "and call.is_regular",
+        "or not call.is_regular",
         "",
         "mismatched",
     ),
