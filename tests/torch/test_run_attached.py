@@ -242,10 +242,11 @@ def test_other_commands_say_that_they_ignore_the_variable(lockstep):
     assert "`lockstep scale` ignores the variable LOCKSTEP" in log
 
 
-def test_ranks_of_mpirun_with_different_variables_do_not_start(scripts):
+@pytest.mark.parametrize("settings", ["int8", "fsdp.within_nodes=true"])
+def test_ranks_of_mpirun_with_different_variables_do_not_start(scripts, settings):
     scripts.write(DDP_SCRIPT, TRAIN)
     rank = [PROGRAM, "run", "--python", scripts.python, "train.py"]
-    command = ["mpirun", "-n", "1", "env", "LOCKSTEP=int8", *rank, ":", "-n", "1", *rank]
+    command = ["mpirun", "-n", "1", "env", f"LOCKSTEP={settings}", *rank, ":", "-n", "1", *rank]
     assert "the ranks have different settings" in launch(command, scripts.path, status=2)
 
 

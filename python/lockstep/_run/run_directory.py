@@ -45,7 +45,7 @@ from .._base.run_files import (
     SUMMARY_FILE,
     rank_log_name,
 )
-from .._base.settings import VARIABLE
+from .._base.settings import VARIABLE, without
 from . import patches
 from .disks import Disks
 from .distributed.groups import Groups
@@ -142,8 +142,8 @@ def _earlier_launches(path: Path) -> int:
 
 def _other_settings(options: Options, groups: Groups) -> LockstepError | None:
     """Collective. Returns an error if mpirun has passed the variable to only some ranks."""
-    own = options.compression.name, options.lossless, options.rule_setting
-    if len(set(map(tuple, groups.world.allgather_object(own)))) == 1:
+    own = without("run", options.settings)
+    if all(each == own for each in groups.world.allgather_object(own)):
         return None
     hint = f"pass the same --set to all ranks, or pass on {VARIABLE} with `mpirun -x {VARIABLE}`"
     return LockstepError("the ranks have different settings", hint)

@@ -92,7 +92,11 @@ def _connect_all(
         warn(f"{VARIABLE} has no effect, and the job trains exactly, because {error}")
         return None
     connected.answer()
-    return result if connected.is_complete(CONNECTED_WITHIN_S) else None
+    if connected.is_complete(CONNECTED_WITHIN_S):
+        return result
+    if connected.has_closed:
+        warn(f"{VARIABLE} has no effect, and the job trains exactly: a rank has not connected")
+    return None
 
 
 def join(options: Options, have_just_met: bool, warn: Callable[[str], None]) -> AttachedRank | None:

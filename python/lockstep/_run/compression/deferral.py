@@ -71,6 +71,7 @@ def why_unsuited(engine: Any, ranks: int) -> str:
     group, *others = _groups_of(engine)
     is_divided = others or engine.has_moe_layers or dist.get_world_size(group) < ranks
     obstacles = {
+        "its optimizer has other methods": not {READY, EPILOGUE} <= {*dir(optimizer)},
         "a sum of fp16 gradients could overflow sooner": has_fp16,
         "the last microbatch is not declared": not engine.managed_gradient_accumulation(),
         "the job is not only data-parallel": is_divided,
