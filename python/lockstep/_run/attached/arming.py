@@ -69,7 +69,7 @@ class Arming:
         atexit.register(self._at_exit)  # early, so that it follows the script's exit handlers
 
     def _warn_if_alone(self, *_: object) -> None:
-        if not (self.is_decided or self.has_warned):
+        if not self.has_warned:
             self.has_warned = True
             warn(f"{VARIABLE} has no effect, because this process trains without other ranks")
 

@@ -72,10 +72,8 @@ class AttachedRank:
         self.thread.start()
 
     def _destroy(self, destroy: Callable[..., None], *arguments: Any, **keywords: Any) -> None:
-        given = next(iter([*arguments, *keywords.values()]), None)
-        is_world = given is None or given is dist.group.WORLD
         destroy(*arguments, **keywords)
-        if is_world:
+        if not dist.is_initialized():
             self.end()
 
     def _rounds(self) -> None:
