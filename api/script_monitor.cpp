@@ -46,10 +46,25 @@ class ScriptMonitor {
     monitor_.describe(status, facts);
     if (const Json samples = request.at("status").value("samples_per_step", Json()); samples.is_number())
       status.samples_per_s = 1e3 * samples.get<double>() / status.step_ms;
-    Json reply = request.value("last", false) ? conclude(status, facts)
-                                              : Json{{"line", monitor_.announce(status.verdict)}};
+    Json reply = Json::object();
+    if (request.value("last", false))
+      reply = conclude(status, facts);
+    else if (!request.at("is_settling") && !monitor_.announce(status.verdict).empty())
+      reply["lines"] = lines_of(status.verdict);
     write(status, request.at("status").at("earlier_steps"));  // a full disk must not end the training
     return reply;
+  }
+
+  /// Returns the fields of VerdictLines in python/lockstep/_run/timing/verdict_lines.py.
+  static Json lines_of(const trainer::Verdict& verdict) {
+    trainer::Verdict finding = verdict;
+    finding.remedy.clear();
+    return {{"cause", verdict.cause},
+            {"gain", verdict.gain},
+            {"text", verdict.text},
+            {"remedy", verdict.remedy},
+            {"without_remedy", trainer::verdict_line(finding)},
+            {"whole", trainer::verdict_line(verdict)}};
   }
 
   /// Replaces status.json, which for a script has one more field than write_status() writes. Returns false
@@ -73,6 +88,10 @@ class ScriptMonitor {
             .reductions_per_step = request.value("reductions_per_step", 1),
             .own_collectives = request.value("own_collectives", false),
             .sending_less = request.value("sending_less", ""),
+            .traffic = request.value("traffic", ""),
+            .can_accumulate = request.value("can_accumulate", true),
+            .is_attached = request.at("is_attached"),
+            .selects_compressor = request.at("selects_compressor"),
             .slurm_cpus = read_slurm_job() ? reserved_cores() : 0};
   }
 
@@ -86,7 +105,7 @@ class ScriptMonitor {
     return status;
   }
 
-  /// The fields of summary.json, and the line for the log.
+  /// The fields of summary.json, and the lines for the log.
   Json conclude(trainer::LiveStatus& status, const trainer::JobFacts& facts) {
     const trainer::RunDiagnosis diagnosis = monitor_.conclude(facts);
     status.verdict = diagnosis.verdict;
@@ -94,7 +113,7 @@ class ScriptMonitor {
             {"exposed_comm_ms", diagnosis.exposed_comm_ms},
             {"latecomers", trainer::JsonFields::write(diagnosis.stragglers)},
             {"verdict", trainer::JsonFields::write(diagnosis.verdict)},
-            {"line", status.step > 0 ? trainer::verdict_line(diagnosis.verdict) : ""}};
+            {"lines", status.step > 0 ? lines_of(diagnosis.verdict) : Json()}};
   }
 
   std::string directory_;

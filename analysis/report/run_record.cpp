@@ -98,7 +98,7 @@ void add_totals(const RunSummary::Totals& totals, RunRecord& run) {
   add_fact("bytes sent in the whole run",
            fmt::format("{} instead of {}", comm::traffic_amount(sent), comm::traffic_amount(exact)), run);
   if (totals.steady_steps > 0)
-    add_fact("bytes sent in the last quarter, % of exact steps",
+    add_fact("bytes sent in the steady steps, % of exact ones",
              fmt::format("{:.3g}", 100 * totals.steady_share), run);
   if (totals.saved_s) add_fact("time saved (an estimate), s", fmt::format("{:.1f}", *totals.saved_s), run);
 }

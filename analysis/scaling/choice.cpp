@@ -107,8 +107,12 @@ std::vector<std::vector<std::string>> choice_ladder(int ranks, int groups, bool 
   averaging.insert(averaging.end(), {"sync.period=4", "compress.name=int4"});
   SettingList sites{"preset=across_sites"};
   if (groups != 2) sites.push_back(of_groups);
-  std::vector<SettingList> all{
-      {"compress.name=int8"}, {"compress.name=int4"}, {"compress.name=powersgd"}, averaging, sites};
+  std::vector<SettingList> all{{"compress.name=auto"},
+                               {"compress.name=int8"},
+                               {"compress.name=int4"},
+                               {"compress.name=powersgd"},
+                               averaging,
+                               sites};
   if (!of_script) all.push_back({"sync.name=delayed", "compress.name=int4"});
   return all;
 }

@@ -17,6 +17,10 @@ class ScriptLedger {
   nlohmann::json answer(std::string_view call, const nlohmann::json& asked) {
     if (call == "recurring_entries") return ledger_.recurring_entries();
     if (call == "has_reported") return ledger_.has_reported();
+    if (call == "set_owner") {
+      ledger_.set_owner(asked.at("source"), asked.at("owner"));
+      return nullptr;
+    }
 
     // The other calls bring the current shares of the entries, as pairs.
     for (const auto& each : asked.at("shares")) ledger_.set_share(each.at(0), each.at(1));
@@ -26,6 +30,7 @@ class ScriptLedger {
     if (call == "is_only") return traffic.is_only(asked.at("source").get<std::string>());
     if (call == "share") return traffic.share();
     if (call == "text") return traffic.text();
+    if (call == "largest") return largest_of(traffic);
     if (call != "sources") throw unknown_call(call);
     nlohmann::json rows = nlohmann::json::array();
     for (const comm::SourceTraffic& each : traffic.sources())
@@ -34,6 +39,14 @@ class ScriptLedger {
   }
 
  private:
+  static nlohmann::json largest_of(const comm::StepTraffic& traffic) {
+    const auto kinds = traffic.by_kind();
+    if (kinds.empty() || traffic.sent_bytes() <= 0) return nullptr;
+    const auto& [kind, bytes] = kinds.front();
+    const comm::SourceTraffic& source = traffic.largest_of(kind);
+    return {source.name(), bytes / traffic.sent_bytes(), source.source};
+  }
+
   comm::TrafficLedger ledger_;
 };
 

@@ -37,13 +37,17 @@ std::string TrafficTotals::text() const {
   if (!saves_bytes(exact_bytes, sent_bytes) && !saves_bytes(1, steady_share))
     return fmt::format("sent {}, where an exact run sends {}", traffic_amount(sent_bytes),
                        traffic_amount(exact_bytes));
-  std::string line = fmt::format("sent {} instead of {} ({:.3g} %)", traffic_amount(sent_bytes),
-                                 traffic_amount(exact_bytes), 100 * sent_bytes / exact_bytes);
-  if (steady_steps > 1)
-    line += fmt::format(", and {:.3g} % in the last {} steps", 100 * steady_share, steady_steps);
+  const std::string line = fmt::format("sent {} instead of {} ({:.3g} %)", traffic_amount(sent_bytes),
+                                       traffic_amount(exact_bytes), 100 * sent_bytes / exact_bytes);
   if (!saved_s) return line + "; no exact step was timed for comparison";
-  return line + fmt::format("; that has {} an estimated {}", *saved_s < 0 ? "cost" : "saved",
+  return line + fmt::format(", which has {} an estimated {}", *saved_s < 0 ? "cost" : "saved",
                             saved_time_text(std::abs(*saved_s)));
+}
+
+std::string TrafficTotals::steady_text() const {
+  if (steady_steps < 2 || !saves_bytes(1, steady_share)) return "";
+  return fmt::format("in the last {} steps, {} sends {:.3g} % of the bytes", steady_steps, steady_level,
+                     100 * steady_share);
 }
 
 void RunTraffic::add(double exact_bytes, double sent_bytes) {
@@ -54,8 +58,10 @@ void RunTraffic::add(double exact_bytes, double sent_bytes) {
   }
 }
 
-void RunTraffic::end_step() {
+void RunTraffic::end_step(const std::string& level) {
   const std::scoped_lock lock(mutex_);
+  steps_at_level_ = level == level_ ? steps_at_level_ + 1 : 1;
+  level_ = level;
   ++steps_;
   latest_.push_back(current_);
   current_ = {};
@@ -64,26 +70,44 @@ void RunTraffic::end_step() {
 
 void RunTraffic::set_duration(std::int64_t step, double seconds) {
   const std::scoped_lock lock(mutex_);
+  set_time(durations_, step, seconds);
+}
+
+void RunTraffic::set_wait(std::int64_t step, double seconds) {
+  const std::scoped_lock lock(mutex_);
+  set_time(waits_, step, seconds);
+}
+
+void RunTraffic::set_time(Measure& measure, std::int64_t step, double seconds) {
   const std::int64_t age = steps_ - step;
   if (step < kFirstTypicalStep || age < 0 || age >= std::ssize(latest_)) return;
   Step& timed = *(latest_.rbegin() + age);
-  timed.seconds = seconds;
+  timed.*measure.time = seconds;
   const bool is_exact = timed.exact_bytes > 0 && !saves_bytes(timed.exact_bytes, timed.sent_bytes);
-  if (is_exact && exact_s_.size() < kRememberedSteps) exact_s_.push_back(seconds);
+  if (is_exact && measure.exact_s.size() < kRememberedSteps) measure.exact_s.push_back(seconds);
 }
 
 /// Divides the time by which the latest steps are shorter than exact ones by the bytes that they save.
-std::optional<double> RunTraffic::measured_s_per_byte() const {
+std::optional<double> RunTraffic::s_per_byte_by(const Measure& measure) const {
   std::vector<double> reduced_s, saved_bytes;
   for (const Step& each : latest_) {
-    if (!each.seconds || !saves_bytes(each.exact_bytes, each.sent_bytes)) continue;
-    reduced_s.push_back(*each.seconds);
+    const std::optional<double>& seconds = each.*measure.time;
+    if (!seconds || !saves_bytes(each.exact_bytes, each.sent_bytes)) continue;
+    reduced_s.push_back(*seconds);
     saved_bytes.push_back(each.exact_bytes - each.sent_bytes);
   }
-  if (exact_s_.empty() || reduced_s.empty()) return std::nullopt;
+  if (measure.exact_s.empty() || reduced_s.empty()) return std::nullopt;
   // The shortest steps are those that save most.
   std::ranges::sort(saved_bytes, std::ranges::greater());
-  return (lower_quartile(exact_s_) - lower_quartile(reduced_s)) / saved_bytes.at(saved_bytes.size() / 4);
+  return (lower_quartile(measure.exact_s) - lower_quartile(reduced_s)) /
+         saved_bytes.at(saved_bytes.size() / 4);
+}
+
+/// Both measures overstate the gain, so it takes the smaller. The exact steps are early ones, whose
+/// computation may be slower than later, and the waits omit the cost of encoding.
+std::optional<double> RunTraffic::measured_s_per_byte() const {
+  const std::optional<double> by_duration = s_per_byte_by(durations_), by_wait = s_per_byte_by(waits_);
+  return by_duration && by_wait ? std::min(*by_duration, *by_wait) : by_duration;
 }
 
 TrafficTotals RunTraffic::totals() const {
@@ -100,7 +124,8 @@ TrafficTotals RunTraffic::totals() const {
     totals.saved_s = before_s + *totals.s_per_byte * (launch_.exact_bytes - launch_.sent_bytes);
   }
 
-  const std::int64_t steady_steps = std::min<std::int64_t>(steps_ / 4, std::ssize(latest_));
+  const std::int64_t steady_steps =
+      std::min<std::int64_t>({steps_ / 4, steps_at_level_, std::ssize(latest_)});
   Step steady;
   for (const Step& each : latest_ | std::views::reverse | std::views::take(steady_steps)) {
     steady.exact_bytes += each.exact_bytes;
@@ -108,6 +133,7 @@ TrafficTotals RunTraffic::totals() const {
   }
   if (steady.exact_bytes > 0) {
     totals.steady_steps = steady_steps;
+    totals.steady_level = level_;
     totals.steady_share = steady.sent_bytes / steady.exact_bytes;
   }
   return totals;

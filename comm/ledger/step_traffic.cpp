@@ -16,6 +16,10 @@ std::string traffic_amount(double bytes) {
   return fmt::format("{:.3g} {}", bytes / std::pow(1000, unit), kTrafficUnits.at(unit));
 }
 
+std::string SourceTraffic::name() const {
+  return owner.empty() || kind == "other" ? kind : fmt::format("{}'s {}", owner, kind);
+}
+
 StepTraffic::StepTraffic(std::vector<SourceTraffic> sources) : sources_(std::move(sources)) {
   std::ranges::stable_sort(sources_, std::ranges::greater(), &SourceTraffic::sent_bytes);
   for (const SourceTraffic& each : sources_) {
@@ -37,6 +41,10 @@ std::vector<std::pair<std::string, double>> StepTraffic::by_kind() const {
   return kinds;
 }
 
+const SourceTraffic& StepTraffic::largest_of(std::string_view kind) const {
+  return *std::ranges::find(sources_, kind, &SourceTraffic::kind);
+}
+
 bool StepTraffic::is_only(std::string_view source) const {
   double other_bytes = 0;
   for (const SourceTraffic& each : sources_) {
@@ -50,10 +58,10 @@ double StepTraffic::share() const { return exact_bytes_ > 0 ? sent_bytes_ / exac
 std::string StepTraffic::text() const {
   std::vector<std::string> parts;
   for (const auto& [kind, bytes] : by_kind()) {
-    const SourceTraffic& largest = *std::ranges::find(sources_, kind, &SourceTraffic::kind);
+    const SourceTraffic& largest = largest_of(kind);
     const bool is_all = largest.sent_bytes >= (1 - kNegligibleTraffic) * bytes;
-    parts.push_back(
-        fmt::format("{} {} ({}{})", kind, traffic_amount(bytes), is_all ? "" : "largest: ", largest.source));
+    parts.push_back(fmt::format("{} {} ({}{})", largest.name(), traffic_amount(bytes),
+                                is_all ? "" : "largest: ", largest.source));
   }
   return fmt::format("{}", fmt::join(parts, ", "));
 }

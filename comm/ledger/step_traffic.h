@@ -1,6 +1,6 @@
 // The bytes that a rank sends in a typical step, and what the log says about them. A *source* is a line or a
 // component that sends, such as "all-reduce in train.py:52". Its *kind* is what it sends, such as
-// "gradients".
+// "gradients". Its *owner* is the library's component that it belongs to, such as "ZeRO-3".
 #pragma once
 
 #include <string>
@@ -21,6 +21,10 @@ struct SourceTraffic {
   std::string source;
   double exact_bytes = 0;  ///< without a setting
   double sent_bytes = 0;
+  std::string owner = {};  ///< may be empty
+
+  /// Returns a text such as "ZeRO-3's weights".
+  [[nodiscard]] std::string name() const;
 };
 
 class StepTraffic {
@@ -31,6 +35,9 @@ class StepTraffic {
   [[nodiscard]] const std::vector<SourceTraffic>& sources() const { return sources_; }
   /// Returns the sent bytes of each kind that is not negligible, the largest first.
   [[nodiscard]] std::vector<std::pair<std::string, double>> by_kind() const;
+  /// Returns the largest source of a kind that by_kind() has returned.
+  [[nodiscard]] const SourceTraffic& largest_of(std::string_view kind) const;
+  [[nodiscard]] double sent_bytes() const { return sent_bytes_; }
   /// Returns whether all other sources together are negligible. That holds if there are none.
   [[nodiscard]] bool is_only(std::string_view source) const;
   /// Returns the share of the exact bytes that is sent, or 0 without any.

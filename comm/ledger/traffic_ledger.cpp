@@ -36,6 +36,11 @@ void TrafficLedger::set_share(EntryId entry, double share) {
   if (entries_.contains(entry)) entries_.at(entry).share = share;
 }
 
+void TrafficLedger::set_owner(const std::string& source, const std::string& owner) {
+  const std::scoped_lock lock(mutex_);
+  owners_[source] = owner;
+}
+
 std::vector<TrafficLedger::EntryId> TrafficLedger::end_step(Step step) {
   const std::scoped_lock lock(mutex_);
   std::vector<EntryId> dropped = open_entries();
@@ -100,10 +105,12 @@ SourceTraffic TrafficLedger::per_step(const History& history) const {
   std::ranges::stable_sort(entries, {}, &Entry::sent_bytes);
   const Entry& usual = entries.at((entries.size() - 1) / 2);
   const auto period = static_cast<double>(history.period);
+  const auto owner = owners_.find(history.key.second);
   return {.kind = history.key.first,
           .source = history.key.second,
           .exact_bytes = usual.bytes.exact / period,
-          .sent_bytes = usual.bytes.counted / period * usual.share};
+          .sent_bytes = usual.bytes.counted / period * usual.share,
+          .owner = owner == owners_.end() ? "" : owner->second};
 }
 
 StepTraffic TrafficLedger::recurring_traffic() const {

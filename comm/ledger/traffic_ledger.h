@@ -37,6 +37,7 @@ class TrafficLedger {
   void add_counted(EntryId entry, double bytes);
   /// Sets the share of an entry's counted bytes that is sent, which is 1 at first.
   void set_share(EntryId entry, double share);
+  void set_owner(const std::string& source, const std::string& owner);
   /// Ends the step, and returns the entries that it drops. A step without exact bytes is ignored.
   std::vector<EntryId> end_step(Step step);
 
@@ -75,9 +76,10 @@ class TrafficLedger {
   [[nodiscard]] StepTraffic recurring_traffic() const;
 
   mutable std::mutex mutex_;
-  std::map<EntryId, Entry> entries_;  ///< those of open_ and histories_
-  std::map<Key, EntryId> open_;       ///< the entries of this step
-  std::vector<History> histories_;    ///< in the order in which the sources have appeared
+  std::map<EntryId, Entry> entries_;           ///< those of open_ and histories_
+  std::map<Key, EntryId> open_;                ///< the entries of this step
+  std::vector<History> histories_;             ///< in the order in which the sources have appeared
+  std::map<std::string, std::string> owners_;  ///< by source
   EntryId next_entry_ = 0;
   std::int64_t step_ = 1;
   std::int64_t counting_since_ = 1;  ///< all steps from this one on have been counted

@@ -1,10 +1,12 @@
 #include "job/bottleneck/remedies.h"
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <algorithm>
 #include <cmath>
 #include <functional>
+#include <vector>
 
 namespace lockstep::trainer {
 
@@ -27,7 +29,8 @@ std::string compressor_advice(const JobFacts& facts, double exposed_s, double st
   };
   const auto best = std::ranges::max_element(facts.compressors, {}, saved_s);
   if (best == facts.compressors.end() || saved_s(*best) < kWorthCompressing * step_s) return "";
-  return fmt::format("--set compress.name={} would save about {:.0f} %; ", best->name,
+  return fmt::format("{}={} would save about {:.0f} %",
+                     facts.is_attached ? "LOCKSTEP" : "--set compress.name", best->name,
                      100 * saved_s(*best) / step_s);
 }
 
@@ -84,12 +87,15 @@ std::string communication_remedy(const JobFacts& facts, double exposed_s, double
                                        ? "gradient accumulation over {} batches without synchronisation"
                                        : "gradient accumulation ({} times batch.global)";
   const bool one_host = std::ranges::adjacent_find(facts.hosts, std::not_equal_to()) == facts.hosts.end();
-  return compressor_advice(facts, exposed_s, step_s) +
-         (facts.sending_less.empty() ? "" : facts.sending_less + "; ") +
-         fmt::format(fmt::runtime(larger_steps), kAccumulation) +
-         fmt::format(" would save about {:.0f} %", percent_with(kAccumulation)) +
-         (one_host ? "" : "; `lockstep doctor` measures the network") +
-         "; `lockstep scale --choose` finds the fastest setting that reaches the same loss";
+  std::vector<std::string> advice{compressor_advice(facts, exposed_s, step_s), facts.sending_less};
+  if (facts.can_accumulate)
+    advice.push_back(fmt::format(fmt::runtime(larger_steps), kAccumulation) +
+                     fmt::format(" would save about {:.0f} %", percent_with(kAccumulation)));
+  if (!one_host) advice.emplace_back("`lockstep doctor` measures the network");
+  if (!facts.is_attached && !facts.selects_compressor)
+    advice.emplace_back("`lockstep scale --choose` finds the fastest setting that reaches the same loss");
+  std::erase(advice, "");
+  return fmt::format("{}", fmt::join(advice, "; "));
 }
 
 std::string setting_advice(const JobFacts& facts, const std::string& setting) {

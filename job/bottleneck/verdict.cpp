@@ -248,6 +248,7 @@ class Diagnosis {
                             ms(exposed_s), ms(totals_.seconds)),
         .remedy = communication_remedy(facts_, exposed_s / totals_.steps, totals_.seconds / totals_.steps)};
     if (reductions > 1) verdict.text += fmt::format("; {:.1f} ms of that can be avoided", ms(saved_s));
+    if (!facts_.traffic.empty()) verdict.text += "; a step sends " + facts_.traffic;
     if (facts_.own_collectives) verdict.lines = lines_in(Activity::wait, exposed_s);
     return verdict;
   }

@@ -44,6 +44,10 @@ struct JobFacts {
   bool own_collectives = false;              ///< most waiting is outside forward, backward and the optimizer
   std::vector<Compressor> compressors = {};  ///< that the job could switch to
   std::string sending_less = {};             ///< further settings with which a script would send less
+  std::string traffic = {};                  ///< what a script's step sends; may be empty
+  bool can_accumulate = true;                ///< gradient accumulation is unused, and would save the wait
+  bool is_attached = false;                  ///< another launcher has started the script
+  bool selects_compressor = false;           ///< it has compress.name=auto
   std::string balancing = {};                ///< how to give a slow rank fewer samples; may be empty
   std::vector<std::string> settings = {};    ///< the costly settings in use; see setting_advice()
   int slurm_cpus = 0;                        ///< per rank; 0 outside a Slurm job

@@ -187,11 +187,14 @@ class TimedRun {
   void make_steps(int count, double sent_bytes, double further_s = 0) {
     for (int each = 0; each < count; ++each) {
       traffic_.add(1000, sent_bytes);
-      traffic_.end_step();
+      traffic_.end_step(sent_bytes < 250 ? "int4" : "int8");
       traffic_.set_duration(++step_, 0.1 + sent_bytes / 1000 + further_s);
+      if (knows_waits) traffic_.set_wait(step_, sent_bytes / 1000);
     }
   }
   [[nodiscard]] TrafficTotals totals() const { return traffic_.totals(); }
+
+  bool knows_waits = true;
 
  private:
   RunTraffic traffic_;
@@ -206,16 +209,32 @@ TEST(RunTraffic, the_time_saved_ignores_the_start_and_evaluations) {
   run.make_steps(93, 250);
   const TrafficTotals totals = run.totals();
   EXPECT_NEAR(totals.saved_s.value_or(0), 94 * 0.75, 1e-9);
-  EXPECT_EQ(totals.text(),
-            "sent 29.5 kB instead of 100 kB (29.5 %), and 25 % in the last 25 steps; that has saved an "
-            "estimated 70.5 s");
+  EXPECT_EQ(totals.text(), "sent 29.5 kB instead of 100 kB (29.5 %), which has saved an estimated 70.5 s");
+  EXPECT_EQ(totals.steady_text(), "in the last 25 steps, int8 sends 25 % of the bytes");
+}
+
+TEST(RunTraffic, slow_computation_in_the_exact_steps_is_no_gain_if_the_waits_are_known) {
+  for (const bool knows_waits : {true, false}) {
+    TimedRun run;
+    run.knows_waits = knows_waits;
+    run.make_steps(6, 1000, 0.75);
+    run.make_steps(100, 250);
+    EXPECT_NEAR(run.totals().saved_s.value_or(0), knows_waits ? 75 : 150, 1e-6);
+  }
+}
+
+TEST(RunTraffic, the_steady_steps_have_one_level) {
+  TimedRun run;
+  run.make_steps(90, 250);
+  run.make_steps(10, 125);
+  EXPECT_EQ(run.totals().steady_text(), "in the last 10 steps, int4 sends 12.5 % of the bytes");
 }
 
 TEST(RunTraffic, slower_steps_are_reported_as_a_cost) {
   TimedRun run;
   run.make_steps(8, 1000);
   run.make_steps(10, 500, 1.5);
-  EXPECT_TRUE(run.totals().text().ends_with("that has cost an estimated 10.0 s"));
+  EXPECT_TRUE(run.totals().text().ends_with("which has cost an estimated 10.0 s"));
 }
 
 TEST(RunTraffic, a_resumed_launch_continues_the_totals_and_the_estimate) {

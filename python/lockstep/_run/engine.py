@@ -16,6 +16,7 @@ from torch.optim import Optimizer
 from .._base import compressor_classes, compressor_server, job
 from .._base.group import Group
 from .._base.relaxed.rule import Rule
+from .._base.run_files import rank_log_name
 from .calls.interception import Interception
 from .compression import fsdp
 from .compression.ddp import compressing
@@ -25,6 +26,7 @@ from .distributed.context import Context
 from .hosts.carrier import calm_gloo_threads
 from .observers import Observer
 from .options import Options
+from .output import shortest_name
 from .progress import framework_steps
 from .progress.progress import Progress
 from .progress.receipt import Receipt
@@ -108,10 +110,12 @@ class Engine:
             compressor_server.install()
         count = len(self.groups.everyone)
         ranks = f"{count} ranks" if count > 1 else "1 rank"
-        self.directory.note(
-            f"running {self.options.name} on {ranks}; CPU collectives use {cpu_backend}; run "
-            f"directory {self.directory.path}"
-        )
+        directory, start = self.directory, f"running {self.options.name} on {ranks}"
+        if directory.rank == 0:
+            directory.output.print(
+                f"{start}; CPU collectives use {cpu_backend}; run directory {directory.path}",
+                brief=f"{start}; the details are in {shortest_name(directory.path)}/{rank_log_name(0)}",
+            )
         self.settings.install(unused_by_rule)
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from .._base.compression_plan import CompressionPlan
-from .._base.settings import without
+from .._base.settings import VARIABLE, without
 
 SELECTING_A_RULE = "preset", "sync.name=", "sync="
 
@@ -88,6 +88,10 @@ class Options:
         for own in "run.sinks", "run.on_nonfinite", "run.memory_gib", "run.memory_stop":
             fields["settings"].pop(own, None)
         return Options(**fields, command=command)
+
+    def as_typed(self, setting: str) -> str:
+        """Returns how the user of this run would give a setting, for advice."""
+        return f"{setting} in {VARIABLE}" if self.is_attached else f"--set {setting}"
 
     @property
     def is_trial(self) -> bool:

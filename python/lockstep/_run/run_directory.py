@@ -18,7 +18,7 @@ import uuid
 from collections.abc import Callable
 from ctypes import byref, c_char_p
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import NoReturn
 
 import torch
 
@@ -46,7 +46,6 @@ from .._base.run_files import (
     rank_log_name,
 )
 from .._base.settings import VARIABLE, without
-from . import patches
 from .disks import Disks
 from .distributed.groups import Groups
 from .exits import flush_streams
@@ -54,6 +53,7 @@ from .frozen.differences import differences
 from .hosts.lifeline import Outcome, describe
 from .observers import Observers
 from .options import Options
+from .output import Output, copy_streams
 from .script import OWN_EXIT
 
 FAULTS = {
@@ -66,50 +66,6 @@ FAULTS = {
 CLEAN_UP_S = 5
 LET_OTHERS_CLEAN_UP_S = 0.5
 LET_REPORTER_ABORT_S = 10
-
-
-class Tee(io.FileIO):
-    """A standard stream that is also appended to a log. Unlike a pipe, it stays a terminal if it is
-    one."""
-
-    def __init__(self, descriptor: int, log: int) -> None:
-        super().__init__(descriptor, "w", closefd=False)
-        self.log = log
-        self.name = "<stdout>" if descriptor == 1 else "<stderr>"
-
-    def write(self, data: Any) -> int:
-        rest = memoryview(data).cast("B")
-        size = len(rest)
-        with contextlib.suppress(OSError):  # a full disk must not end the training
-            os.write(self.log, rest)
-        while rest:
-            rest = rest[super().write(rest) or 0 :]
-        return size
-
-
-def _copy_streams(log: int, ranks: int) -> tuple[io.TextIOWrapper, ...]:
-    """Replaces sys.stdout and sys.stderr by streams that also write to `log`, and returns them.
-
-    A single rank's streams are unbuffered, as under torchrun. Several ranks write whole lines, so
-    that their output does not mix.
-    """
-    streams = tuple(
-        io.TextIOWrapper(
-            Tee(number, log),
-            old.encoding,
-            old.errors,
-            line_buffering=True,
-            write_through=ranks == 1,
-        )
-        for number, old in ((1, sys.stdout), (2, sys.stderr))
-    )
-    for name, stream in zip(("stdout", "stderr"), streams):
-        vars(stream)["mode"] = "w"
-        patches.assign(f"sys.{name}", stream)
-        patches.assign(f"sys.__{name}__", stream)
-    # Without a flush, a forked child would write an incomplete line again.
-    os.register_at_fork(before=flush_streams)
-    return streams
 
 
 def _failure_fields(error: LockstepError, reason: str) -> dict[str, object]:
@@ -199,6 +155,8 @@ class RunDirectory:
             )
         except OSError:  # a full disk must not end the training
             self.log = os.open(os.devnull, os.O_WRONLY)
+        is_brief = bool(options.compression.levels) and groups.world.place.size > 1
+        self.output = Output(self.log, is_brief)
         # These references keep the streams open if the script replaces sys.stdout by a wrapper.
         self.streams: tuple[io.TextIOWrapper, ...] = ()
         if not options.is_attached:
@@ -207,13 +165,13 @@ class RunDirectory:
     def _supervise(self, options: Options) -> None:
         """Collective. Takes over the output and the failures, and compares the hosts' scripts."""
         groups = self.groups
-        self.streams = _copy_streams(self.log, groups.world.place.size)
+        self.streams = copy_streams(self.log, groups.world.place.size)
         faulthandler.enable(2)
         if job.hosts is not None:
             job.hosts.lifeline.report = self._follow
             job.hosts.tell_agent(run=self.path)
         if self.disks.are_separate:
-            self.note(f"the run directory is not shared: the results are on {groups.hosts[0]}")
+            self.detail(f"the run directory is not shared: the results are on {groups.hosts[0]}")
         if error := _other_settings(options, groups) or differences(options.command, self.disks):
             self.report_common(error, "config error")
             self._end_before_start(error)
@@ -314,11 +272,14 @@ class RunDirectory:
         if self.rank == 0:
             self.print(text)
 
+    def detail(self, text: str) -> None:
+        """Like note(), but under compress.name=auto only the log gets it, unless it warns."""
+        if self.rank == 0:
+            self.output.detail(text)
+
     def print(self, text: str) -> None:
-        """Prints a message to standard error and the log. Standard output belongs to the script."""
-        data = f"lockstep: {text}\n".encode(errors="replace")
-        with contextlib.suppress(OSError):
-            Tee(2, self.log).write(data)  # the script may have redirected sys.stderr
+        """Prints a message to standard error and the log."""
+        self.output.print(text)
 
     def flush(self) -> None:
         """Writes incomplete lines, such as those of a progress indicator."""

@@ -21,6 +21,16 @@ PASSING_ON = re.compile(
     r"_?(all_?reduce|reduce_scatter|all_?gather|broadcast)(_\w*(single|tensor|base|fn))?|.*wrap.*"
 )
 
+# Users know the calls of these modules by a name. The first matching prefix applies.
+ZERO, ZERO_3, FSDP = "ZeRO", "ZeRO-3", "FSDP"
+OWNERS = {
+    "deepspeed.runtime.zero.stage3": ZERO_3,
+    "deepspeed.runtime.zero.partition": ZERO_3,
+    "deepspeed.runtime.zero.stage_1_and_2": ZERO,
+    "torch.distributed.fsdp": FSDP,
+    "torch.distributed.optim.zero_redundancy_optimizer": "ZeroRedundancyOptimizer",
+}
+
 
 @functools.cache
 def _is_dispatch(code: CodeType) -> bool:
@@ -48,6 +58,21 @@ def calling_line() -> str:
     if frame is None:  # a GPU's backward pass has its own thread
         return "the backward pass"
     return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"
+
+
+def calling_owner() -> str:
+    """Returns the name of the component that is calling, such as "ZeRO-3", or "". A script's own
+    call has none, even from within that component's forward pass."""
+    package = None
+    for frame in callers():
+        module = str(frame.f_globals.get("__name__"))
+        package = package or module.partition(".")[0] + "."
+        if not module.startswith(package):
+            break
+        for prefix, owner in OWNERS.items():
+            if module.startswith(prefix):
+                return owner
+    return ""
 
 
 def direct_caller() -> FrameType | None:

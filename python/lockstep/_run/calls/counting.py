@@ -12,7 +12,7 @@ from ..distributed import ddp
 from ..distributed.context import Context
 from ..patches import DDP_BUFFERS
 from .call import ALL_GATHER, BROADCAST, SUMS, TO_ROOT, Call
-from .callers import calling_line, direct_caller, is_autograd
+from .callers import calling_line, calling_owner, direct_caller, is_autograd
 from .lane import Marks
 from .ledger import BUFFERS, GRADIENTS, OTHER, WEIGHTS
 
@@ -48,13 +48,16 @@ class Counting:
     def _describe(self, call: Call) -> tuple[str, str]:
         """Returns the kind and the source of a call's bytes."""
         caller, line = direct_caller(), calling_line()
+        source = f"{call.collective} in {line}"
         if caller is None or is_autograd(caller):
             for model in ddp.alive(self.models):
                 if model.process_group is call.group and call.tensors[0].is_floating_point():
                     return GRADIENTS, ddp.sources[model]
         elif DDP_BUFFERS.endswith(f".{caller.f_code.co_name}"):
-            return BUFFERS, f"{call.collective} in {line}"
-        return self._kind_of(call, line), f"{call.collective} in {line}"
+            self.ledger.set_owner(source, lambda: "DDP")
+            return BUFFERS, source
+        self.ledger.set_owner(source, calling_owner)
+        return self._kind_of(call, line), source
 
     def _kind_of(self, call: Call, line: str) -> str:
         """Returns the kind of a call's bytes. Unless a lane has observed it, that follows from its

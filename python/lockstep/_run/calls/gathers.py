@@ -106,7 +106,7 @@ class Gathers(Lane):
         directory, label = self.context.directory, self.context.label
         if choice.name != ON and self.is_on:
             self._turn_off()
-            directory.note(
+            directory.detail(
                 f"{label} sends gathered and broadcast tensors whole again, which is no slower"
             )
         elif choice.name == ON and not self.is_on:
@@ -116,7 +116,7 @@ class Gathers(Lane):
                 return self._give_up(copies)
             self.delivery = Delivery(self.members, self.keepers, copies, self.codec_device)
             self.rounds_on = 0
-            directory.note(
+            directory.detail(
                 f"{label} sends only the changes of gathered and broadcast tensors, without loss"
             )
 

@@ -21,6 +21,11 @@ def _all_bytes() -> float:
     return 1
 
 
+def _printable(source: str) -> str:
+    """A file name need not be UTF-8."""
+    return source.encode(errors="replace").decode()
+
+
 class Entry:
     """Bytes of one source. If Ledger.add() has returned it, it has the bytes of that call, and
     changes of `counted` and `share` reach the ledger, even after the step."""
@@ -70,6 +75,7 @@ class Ledger:
         self.not_gradients: set[str] = set()  # the lines of sums that were seen to have none
         self.current_pass: Callable[[], int] = lambda: 0  # returns its number in the step
         self.summing_passes = 0  # those of the last counted step that have summed gradients
+        self.owners: dict[str, str] = {}  # by source, such as "ZeRO-3"; empty for a script's own
         self._passes: set[int] = set()
         self._shares: dict[int, Callable[[], float]] = {}  # by the library's entry
         self._native = Native("ledger")
@@ -81,7 +87,7 @@ class Ledger:
 
     def add(self, kind: str, source: str, exact: float, counted: float = 0) -> Entry:
         """Adds bytes to this step, and returns an entry through which more can follow."""
-        text = source.encode(errors="replace")  # a file name need not be UTF-8
+        text = _printable(source).encode()
         entry = Entry(kind, source, exact, counted)
         entry._ledger = self
         if kind == GRADIENTS:
@@ -90,6 +96,13 @@ class Ledger:
         if entry._id < 0:
             check(-entry._id)
         return entry
+
+    def set_owner(self, source: str, find: Callable[[], str]) -> None:
+        """Notes the component that a source belongs to, unless that is known."""
+        if source not in self.owners:
+            self.owners[source] = owner = find()
+            if owner:
+                self._native.ask("set_owner", source=_printable(source), owner=owner)
 
     def end_step(self, counts_next: bool) -> None:
         dropped = POINTER(c_int64)()
@@ -123,15 +136,21 @@ class Ledger:
 
     def is_only(self, source: str) -> bool:
         """Returns whether all other sources are negligible, or no step has been counted yet."""
-        return bool(self._ask("is_only", source=source.encode(errors="replace").decode()))
+        return bool(self._ask("is_only", source=_printable(source)))
 
     def share(self) -> float:
         """Returns the share of the exact bytes that a step sends, or 0 before the first count."""
         return float(self._ask("share"))
 
     def text(self) -> str:
-        """Returns a text such as "gradients 1.2 MB (all-reduce in train.py:52)"."""
+        """Returns a text such as "FSDP's weights 1.2 MB (all-gather in _flat_param.py:52)"."""
         return str(self._ask("text"))
+
+    def largest(self) -> tuple[str, float, str] | None:
+        """Returns the name of the largest kind, its share of the sent bytes, and its largest
+        source."""
+        row = self._ask("largest")
+        return (row[0], row[1], row[2]) if row else None
 
     @property
     def has_reported(self) -> bool:

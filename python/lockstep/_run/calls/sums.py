@@ -87,7 +87,7 @@ class Sums(Lane):
 
     def _announce(self, selection: str) -> None:
         scope = f" (for the {self.collective}s)" if len(self.context.averages) > 1 else ""
-        self.context.directory.print(selection + scope)
+        self.context.announce_level(selection, scope)
 
     def _stand_in(self, values: int, dtype: torch.dtype) -> Tensor:
         """Returns a matrix of this many values, which has memory for only one."""

@@ -17,6 +17,8 @@ from .members import Members
 from .provenance import parameter_names
 from .sites import Found, Key, Segment, Site
 
+MOST_VALUES = 0.5
+
 
 class Agreement(NamedTuple):
     sites: dict[Key, Site]  # by this rank's keys; those without segments stay exact
@@ -98,12 +100,19 @@ class Survey:
             text = (
                 f"{calls} {self.collective} in {line}, whose values Lockstep cannot trace to the "
                 "gradients of parameters. If they are gradients, "
-                f"--set collectives.gradients={line}"
+                f"{self.context.options.as_typed(f'collectives.gradients={line}')}"
             )
             if not has_gradients and len(self.context.averages) == 1:
                 self.context.warn_not_applied(f" to {text}")
-            elif size > NEGLIGIBLE * sum(sum(key.sizes) for key in self.found) and has_gradients:
-                self.context.note_once(f"compression leaves out {text}")
+            elif has_gradients:
+                self._note_left_out(text, size / max(sum(sum(e.sizes) for e in self.found), 1))
+
+    def _note_left_out(self, text: str, share: float) -> None:
+        """Logs a line whose sums stay exact, and have this share of all summed values."""
+        if share > MOST_VALUES:
+            self.context.note_once(f"compression leaves out {text}")
+        elif share > NEGLIGIBLE:
+            self.context.detail_once(f"compression leaves out {text}")
 
 
 def _named(sites: Mapping[Key, list[Segment]], found: Mapping[Key, Found]) -> Iterable[list[str]]:

@@ -32,13 +32,18 @@ class Totals:
         if self.is_counting:
             self._add(self._native.handle, exact, sent)
 
-    def end_step(self) -> None:
+    def end_step(self, level: str) -> None:
+        """`level` names the compressor or the setting that the step has used."""
         if self.is_counting:
-            self._native.ask("end_step")
+            self._native.ask("end_step", level=level)
 
     def set_duration(self, step: int, seconds: float) -> None:
         if self.is_counting:
             self._native.ask("set_duration", step=step, seconds=seconds)
+
+    def set_waits(self, first_step: int, seconds: list[float]) -> None:
+        if self.is_counting:
+            self._native.ask("set_waits", first_step=first_step, seconds=seconds)
 
     def fields(self) -> dict[str, Any]:
         """Returns the entry of summary.json, which is empty if nothing has been counted."""
@@ -47,6 +52,9 @@ class Totals:
 
     def text(self) -> str:
         return str(self._native.ask("text")) if self.fields() else ""
+
+    def steady_text(self) -> str:
+        return str(self._native.ask("steady_text")) if self.fields() else ""
 
     def store(self) -> None:
         if fields := self.fields():

@@ -74,7 +74,7 @@ class Average:
         nodes, setting = context.nodes(), context.options.compression
         if period or scatters:
             if "int2" in setting.normalised:
-                context.note_once(
+                context.detail_once(
                     "a rule's deltas and FSDP2's reduce-scatter use int4 instead of int2"
                 )
             setting = setting.not_normalised() if period else setting.without_rms()
@@ -87,7 +87,7 @@ class Average:
         self.layout = members, list(model)
         if setting.levels and len(model) > len(members):
             self.deciders = context.groups.connect(sorted(model), settings, name="compression")
-        announce, link = context.directory.print, context.link_of(process_group)
+        announce, link = context.announce_level, context.link_of(process_group)
         self.choice = Choice(setting.name, self.deciders, self._sum, announce, link=link)
         self.clock = self.choice.clock
         self.audit = Audit(self._sum, ranks.size, ranks.rank if scatters else None)
@@ -126,7 +126,7 @@ class Average:
         name, limits = self.deciders.broadcast_object(context.stored.choice(self.key))
         if name in levels.setting.levels:
             levels.resume(name, limits)
-            context.note_once(f"compress.name=auto starts from {name}, as it was at the stop")
+            context.announce_start(name)
         if twin_kind:
             key, is_first = self.group.broadcast_object(self.key), self.ranks.rank == 0
             self.twin = Twin(context.twins, levels, twin_kind, self.members, key, is_first)
@@ -135,7 +135,8 @@ class Average:
         """Prints a line once for the group, and names its ranks unless it has all."""
         if self.ranks.rank == 0:
             is_part = self.ranks.size < len(self.context.groups.everyone)
-            self.context.directory.print(f"{text} (ranks {self.members})" if is_part else text)
+            output = self.context.directory.output
+            output.detail(f"{text} (ranks {self.members})" if is_part else text)
 
     def _sum(self, sample: torch.Tensor) -> Any:
         """Starts the all-reduce of an audit or a probe."""

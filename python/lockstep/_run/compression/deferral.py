@@ -193,7 +193,7 @@ class Deferral:
             self.is_on = True
             for each in self._lanes():
                 each.protocol.scale_rounds(1, self.microbatches)
-            self.context.directory.note(
+            self.context.directory.detail(
                 "compress.name=auto sums DeepSpeed's gradients once per step"
             )
 
@@ -221,7 +221,7 @@ class Deferral:
 
 
 def _note_unused(context: Context, reason: str) -> None:
-    context.note_once(f"DeepSpeed still sums the gradients of each microbatch, because {reason}")
+    context.detail_once(f"DeepSpeed still sums the gradients of each microbatch, because {reason}")
 
 
 def install(context: Context, passes: Passes, sums: list[Sums]) -> None:

@@ -107,4 +107,4 @@ class Meter:
                 "compress.min_elements are never compressed, and a low-rank compressor needs "
                 "matrices that are much larger than its rank"
             )
-        self.context.directory.note(text)
+        self.context.directory.detail(text)

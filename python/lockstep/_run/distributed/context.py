@@ -78,7 +78,7 @@ class Context:
     has_all_findings: bool = False  # those of the other ranks are merged
     has_device_exchange: bool = False
     reasons: set[str] = field(default_factory=set)  # those that warn_not_applied() has printed
-    notes: set[str] = field(default_factory=set)  # those that note_once() has printed
+    notes: set[str] = field(default_factory=set)  # the lines that are printed only once
     shards: bool = False  # fsdp.within_nodes has seen a call of fully_shard()
 
     @property
@@ -97,7 +97,23 @@ class Context:
 
     def report_ledger(self) -> None:
         if text := self.ledger.news(self.label):
-            self.directory.note(text)
+            self.directory.detail(text)
+
+    def announce_level(self, selection: str, scope: str = "") -> None:
+        """Logs a selection of `auto`, on the first rank of its group. A brief terminal gets the
+        first sentence of rank 0's first selection, and of its first one that compresses."""
+        output = self.directory.output
+        if self.directory.rank != 0:
+            output.detail(selection + scope)
+            return
+        topic = "exact" if "selects none" in selection else "compressed"
+        output.remark(topic, selection + scope, brief=selection.partition(". ")[0])
+
+    def announce_start(self, level: str) -> None:
+        """Logs once that `auto` continues with the level of the last stop."""
+        text = f"compress.name=auto starts from {level}, as it was at the stop"
+        if self._is_new(text) and self.directory.rank == 0:
+            self.directory.output.remark("compressed", text, brief=text)
 
     def end_lanes(self) -> None:
         """Notes that this rank's script has ended, so that the loss of a peer is no error."""
@@ -164,10 +180,18 @@ class Context:
             return self.groups.hosts
         return [str(rank // self.options.ranks_per_link) for rank in self.groups.everyone]
 
+    def _is_new(self, text: str) -> bool:
+        is_new = text not in self.notes
+        self.notes.add(text)
+        return is_new
+
     def note_once(self, text: str) -> None:
-        if text not in self.notes:
-            self.notes.add(text)
+        if self._is_new(text):
             self.directory.note(text)
+
+    def detail_once(self, text: str) -> None:
+        if self._is_new(text):
+            self.directory.detail(text)
 
     def warn_once(self, text: str) -> None:
         self.note_once(f"warning: {text}")

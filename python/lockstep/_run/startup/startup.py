@@ -95,7 +95,7 @@ class Startup(Observer):
         if self.is_measured:
             parts = {part: round(seconds, 3) for part, seconds in self.clock.seconds.items()}
             self.summary = {"startup_s": parts}
-            note(self.clock.text())
+            self.directory.detail(self.clock.text())
             if slow := self.clock.slow_file_system():
                 advice = "; --stage-python shortens later starts" if self.python is None else ""
                 note(slow + advice)

@@ -54,7 +54,7 @@ class Settings(Observer):
                 "lacks something there says so, and stays off"
             )
         if self.link:
-            self.directory.note(
+            self.directory.detail(
                 f"a simulated link of {self.link} delays the collectives that Lockstep executes, "
                 "but not those of NCCL or Gloo"
             )

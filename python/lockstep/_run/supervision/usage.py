@@ -117,7 +117,7 @@ class Usage(Observer):
         """
         lines = self._update(dict(gpu=self.gpu, end=reason))["lines"]
         for label, text in () if has_failed else lines:
-            self.directory.note(f"{label} {text}")
+            self.directory.detail(f"{label} {text}")
 
     def _saves(self) -> int:
         """Returns what a stop would save. A signal handler alone is no promise to save."""

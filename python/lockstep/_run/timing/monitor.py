@@ -33,9 +33,10 @@ from ..progress.traffic import is_studied
 from ..restart.restart import Restart
 from ..supervision.gpu_position import GpuPosition
 from ..supervision.mistakes import Mistakes
-from .levers import sending_less
+from .levers import can_accumulate, sending_less, traffic_text
 from .phases import Phases
-from .timeline import BACKWARD, FORWARD, Timeline, failsafe
+from .timeline import BACKWARD, FORWARD, WAIT, Timeline, failsafe
+from .verdict_lines import VerdictLines, VerdictPrinter
 from .waits import Waits
 
 # The first steps are not timed, because they compile, allocate and rebuild DDP's buckets.
@@ -43,6 +44,7 @@ WARM_UP_STEPS = 3
 ROUNDS_PER_UPDATE = 12  # rounds of supervision, about 3 s
 MOSTLY = 0.9
 MOST_LEVELS = 32
+SETTLING_STEPS = 20  # a verdict judges at least so many, which must all have the present level
 
 
 def _script_directory() -> str:
@@ -118,7 +120,9 @@ class Monitor(Observer):
         self.facts: dict[str, object] = {}
         self.status: dict[str, object] = {}  # fields of status.json
         self.levels: list[tuple[int, str]] = []  # those of `auto`, each with its first step
-        self.verdict = ""  # the line of the latest update, if it has one
+        self.verdict: VerdictLines | None = None  # of the latest update, if one is due
+        self.printer = VerdictPrinter(directory.output)
+        self.next_timed_step = 2  # that of the timeline's oldest row
         self.history = History(Path(directory.path)) if directory.rank == 0 else None
         if (job_end := os.environ.get("SLURM_JOB_END_TIME", "")).isdecimal():
             self.status["deadline_s"] = int(job_end)
@@ -187,6 +191,8 @@ class Monitor(Observer):
             tensors=len(updated),
             gradient_values=_compressible_values(gradients) if are_most else 0,
             sending_less=sending_less(self.communication, updated, bool(plain)),
+            traffic=traffic_text(self.communication, bool(plain)),
+            can_accumulate=can_accumulate(self.communication),
             reductions_per_step=max(reductions, 1) if len(models) == 1 else 1,
         )
         if entries := self.communication.ledger.entries:
@@ -209,9 +215,23 @@ class Monitor(Observer):
         fields = self._update(last=True)
         return {**fields, "compression_levels": self.levels} if self.levels else fields
 
-    def print_verdict(self) -> None:
-        if self.verdict:
-            self.directory.note(f"verdict: {self.verdict}")
+    def print_verdict(self, is_final: bool = True) -> None:
+        if self.verdict is not None:
+            self.printer.print(self.verdict, is_final)
+
+    def _is_settling(self) -> bool:
+        """Returns whether `auto` has changed its level too recently for a verdict."""
+        return bool(self.levels) and self.directory.step < self.levels[-1][0] + SETTLING_STEPS
+
+    def _take_steps(self, knows_wait: bool) -> list[list[float]]:
+        """Returns the timeline's new steps after the warm-up. The receipt gets their waits."""
+        steps = [self.timeline.steps.popleft() for _ in range(len(self.timeline.steps))]
+        if knows_wait:
+            waits = [each[WAIT] for each in steps]
+            self.communication.totals.set_waits(self.next_timed_step, waits)
+        self.next_timed_step += len(steps)
+        steps, self.to_skip = steps[self.to_skip :], max(self.to_skip - len(steps), 0)
+        return steps
 
     def _latest_save(self) -> dict[str, object]:
         return {} if self.restart is None else self.restart.latest_save()
@@ -229,13 +249,13 @@ class Monitor(Observer):
 
     def _update(self, last: bool) -> dict[str, Any]:
         """Collective. Passes the new steps to the diagnosis, and returns fields of summary.json."""
-        steps = [self.timeline.steps.popleft() for _ in range(len(self.timeline.steps))]
-        steps, self.to_skip = steps[self.to_skip :], max(self.to_skip - len(steps), 0)
-        samples = [self.timeline.samples.popleft() for _ in range(len(self.timeline.samples))]
-        times = array("f", [value for step in steps for value in step])
         # On a GPU, sharded models make streams wait, which no call on the host shows. So the wait
         # is known there only if it was for the gradients of DDP.
         knows_wait = self.waits.seen if self.timeline.stream is None else self.waits.seen_gradients
+        steps = self._take_steps(bool(knows_wait))
+        samples = [self.timeline.samples.popleft() for _ in range(len(self.timeline.samples))]
+        times = array("f", [value for step in steps for value in step])
+        options = self.communication.options
         if save := self._latest_save():
             self.status["checkpoint"] = save
         self.status["replicated"] = (
@@ -253,14 +273,18 @@ class Monitor(Observer):
             failed=bool(self.timeline.failure),
             status={**self.status, **self.progress.status(), "step": self.directory.step},
             code=lines.report(samples, self.phases.settings),
+            is_attached=options.is_attached,
+            selects_compressor=bool(options.compression.levels),
+            is_settling=self._is_settling(),
             last=last,
         )
         address = c_void_p(times.buffer_info()[0])
         text = json.dumps(request).encode()
         fields = ask_private("update_monitor", self.handle, address, c_int64(len(steps)), text)
-        self.verdict = fields.pop("line", "")
+        verdict = fields.pop("lines", None)
+        self.verdict = VerdictLines(**verdict) if verdict else None
         if not last:
-            self.print_verdict()
+            self.print_verdict(is_final=False)
         failure = fields.pop("error", self.timeline.failure)
         if failure and not self.has_warned:
             self.has_warned = True
