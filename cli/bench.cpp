@@ -1,4 +1,4 @@
-// lockstep bench allreduce|compress|network|step|training ...
+// lockstep bench COLLECTIVE|compress|network|step|training ...
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
@@ -10,9 +10,9 @@
 #include <optional>
 #include <system_error>
 
-#include "analysis/bench/bench_averaging.h"
 #include "analysis/bench/bench_step.h"
 #include "analysis/forecast/calibration.h"
+#include "cli/bench_collectives.h"
 #include "cli/bench_compress.h"
 #include "cli/bench_training.h"
 #include "cli/command.h"
@@ -37,127 +37,9 @@ namespace lockstep::cli {
 
 namespace {
 
-/// "64K", "16M", "1G" or plain bytes.
-std::int64_t bytes_of(const std::string& text) {
-  constexpr double kMost = 1LL << 60;
-  const std::size_t end = std::min(text.find_first_not_of("0123456789."), text.size());
-  const std::optional<double> value = read_real(text.substr(0, end));
-  const std::string unit = text.substr(end);
-  for (int power = 0; const char* name : {"", "K", "M", "G"}) {
-    const double bytes = value.value_or(kMost) * static_cast<double>(1LL << (10 * power++));
-    if (bytes < kMost && (unit == name || unit == std::string(name) + "iB"))
-      return static_cast<std::int64_t>(bytes);
-  }
-  throw Error(Fault::config, "'" + text + "' is not a size",
-              "give a number of bytes, optionally with the suffix K, M or G");
-}
-
-cxxopts::Options allreduce_usage() {
-  cxxopts::Options options(
-      "lockstep bench allreduce",
-      "Benchmarks and verifies all-reduce algorithms, with the output columns of nccl-tests.\n"
-      "Run it with --ranks, mpirun or srun.\n");
-  add_ranks_option(options, false);
-  options.add_options()                                                                                    //
-      ("b,min", "minimum message size in bytes", cxxopts::value<std::string>()->default_value("8"))        //
-      ("e,max", "maximum message size in bytes", cxxopts::value<std::string>()->default_value("32M"))      //
-      ("f,factor", "multiplication factor between sizes", cxxopts::value<int>()->default_value("4"))       //
-      ("n,iterations", "timed iterations per size", cxxopts::value<int>()->default_value("10"))            //
-      ("w,warmup", "warm-up iterations per size", cxxopts::value<int>()->default_value("2"))               //
-      ("d,type", "data type: f32, f64, bf16 or i32", cxxopts::value<std::string>()->default_value("f32"))  //
-      ("schedule", "all-reduce algorithms to run, e.g. ring,double_tree:segment=4096",
-       cxxopts::value<std::vector<std::string>>())  //
-      ("device", "device of the buffers: cpu or cuda",
-       cxxopts::value<std::string>()->default_value("cpu"))  //
-      ("transport", "transport: auto, mpi or nccl, with optional settings, e.g. mpi:gpu_messages=staged",
-       cxxopts::value<std::string>()->default_value("auto"))  //
-      ("beside",
-       "also time baselines, interleaved with the algorithms: the MPI library's own collectives (on GPUs: "
-       "NCCL's, on ordinary memory) and a memory copy of the same size")  //
-      ("compress",
-       "compare these gradient compressors (e.g. int8,int4:rotate=false,powersgd) with the uncompressed "
-       "all-reduce: time, bytes sent and error. Without --schedule, the algorithm is that of training",
-       cxxopts::value<std::string>())                                                             //
-      ("own-memory", "use ordinary memory instead of buffers allocated by the transport")         //
-      ("costs", "print the theoretical rounds and bytes of each algorithm instead of measuring")  //
-      ("json", "also write the results to this JSON file",
-       cxxopts::value<std::string>()->default_value(""))  //
-      ("h,help", "show this help");
-  add_link_options(options);
-  return options;
-}
-
 Error no_json(const std::string& file) {
   return {Fault::config, "cannot write '" + file + "': " + std::generic_category().message(errno),
           "choose another path for --json"};
-}
-
-/// On GPUs the library's call on ordinary memory is measured beside the one on memory that it lends.
-void measure_beside(comm::World& world, comm::AllreduceBench& bench) {
-  if (!world.simulated_link().empty())
-    throw Error(Fault::config, "--link cannot delay the baselines of --beside", "pass only one of them");
-  bench.beside = comm::baselines_of(world, bench);
-  if (bench.device.kind == DeviceKind::cpu || !bench.lent_memory) return;
-  auto plain = comm::bench_schedules({"library"}).front();
-  bench.schedules.push_back({"library, own memory", plain.schedule, true});
-}
-
-/// `bench` with compressors.
-int bench_averages(comm::World& world, const cxxopts::ParseResult& given, const comm::AllreduceBench& bench) {
-  if (given.count("beside") > 0)
-    throw Error(Fault::config, "--beside and --compress cannot be combined", "pass only one of them");
-  const std::vector<std::string> compressors = comm::split_parts(given["compress"].as<std::string>());
-  const std::vector<bench::AveragingRow> rows =
-      bench::bench_averaging(world, {.common = bench, .compressors = compressors});
-  if (world.rank() != 0) return 0;
-  std::printf("%s", bench::averaging_table(world, rows).c_str());
-  print_other_patterns(given, compressors);
-  write_json(path_word(given, "json"), bench::averaging_json(world, rows));
-  return 0;
-}
-
-/// Those that are named, or all; training's beside compressors.
-std::vector<comm::BenchSchedule> wanted_schedules(const comm::World& world, const cxxopts::ParseResult& given,
-                                                  Device device) {
-  std::vector<std::string> names;
-  if (given.count("compress") > 0) names.push_back(usual_schedule(world, device));
-  if (given.count("schedule") > 0) names = parts_given(given, "schedule");
-  std::vector<comm::BenchSchedule> schedules = comm::bench_schedules(names);
-  if (names.empty() && !world.simulated_link().empty())
-    std::erase_if(schedules,
-                  [](const auto& each) { return each.schedule->library() || each.schedule->shared(); });
-  return schedules;
-}
-
-int bench_allreduce(Context& context) {
-  const auto words = parse_bench(allreduce_usage(), context);
-  if (!words) return 0;
-  const cxxopts::ParseResult& given = *words;
-  comm::AllreduceBench bench;
-  bench.min_bytes = bytes_of(given["min"].as<std::string>());
-  bench.max_bytes = bytes_of(given["max"].as<std::string>());
-  bench.factor = given["factor"].as<int>();
-  bench.iterations = given["iterations"].as<int>();
-  bench.warmup = given["warmup"].as<int>();
-  bench.dtype = dtype_named(given["type"].as<std::string>());
-  if (given.count("costs") > 0) {
-    std::printf("%s", comm::cost_table(parts_given(given, "schedule")).c_str());
-    return 0;
-  }
-  if (const auto code = start_ranks(context, requested_ranks(*words))) return *code;
-  const std::shared_ptr<comm::World> network = bench_network_of(context.world(), given);
-  comm::World& world = *network;
-  bench.lent_memory = given.count("own-memory") == 0;
-  bench.device = device_called(given["device"].as<std::string>(), context.world());
-  bench.schedules = wanted_schedules(world, given, bench.device);
-  bench.transport = bench_transport(given);
-  if (given.count("compress") > 0) return bench_averages(world, given, bench);
-  if (given.count("beside") > 0) measure_beside(world, bench);
-  const std::vector<comm::AllreduceRow> rows = comm::bench_allreduce(world, bench);
-  if (world.rank() != 0) return 0;
-  std::printf("%s", comm::bench_table(world, rows).c_str());
-  write_json(path_word(given, "json"), comm::bench_json(world, rows));
-  return 0;
 }
 
 cxxopts::Options step_usage() {
@@ -275,8 +157,18 @@ int bench_links(Context& context) {
   return 0;
 }
 
+template <comm::BenchedCall::Kind kKind>
+int bench_of(Context& context) {
+  return bench_collective(context, kKind);
+}
+
 const Command kBenches[] = {
-    {"allreduce", "benchmark and verify all-reduce algorithms", bench_allreduce},
+    {"allreduce", "benchmark and verify all-reduce algorithms",
+     bench_of<comm::BenchedCall::Kind::all_reduce>},
+    {"allgather", "the same for the all-gather", bench_of<comm::BenchedCall::Kind::all_gather>},
+    {"reducescatter", "the same for the reduce-scatter", bench_of<comm::BenchedCall::Kind::reduce_scatter>},
+    {"broadcast", "the same for the broadcast", bench_of<comm::BenchedCall::Kind::broadcast>},
+    {"alltoall", "the same for the all-to-all", bench_of<comm::BenchedCall::Kind::all_to_all>},
     {"compress", "benchmark gradient compression", bench_compress},
     {"network", "measure latency and bandwidth within and between nodes", bench_links},
     {"step", "profile a training step per operation", bench_step},
@@ -286,7 +178,7 @@ const Command kBenches[] = {
 void print_benches() {
   std::printf("usage: lockstep bench NAME ...\n");
   for (const Command& bench : kBenches) {
-    std::printf("  %-10s %s\n", std::string(bench.name).c_str(), std::string(bench.summary).c_str());
+    std::printf("  %-14s %s\n", std::string(bench.name).c_str(), std::string(bench.summary).c_str());
   }
   std::printf(
       "\nRun `lockstep bench NAME --help` for options. Examples:\n"
@@ -369,6 +261,6 @@ void write_json(const std::string& file, const std::string& text) {
   if (!(out << text << "\n").flush()) throw no_json(file);
 }
 
-const Command kBench{"bench", "benchmark all-reduce, gradient compression or training", run_bench};
+const Command kBench{"bench", "benchmark collectives, gradient compression or training", run_bench};
 
 }  // namespace lockstep::cli

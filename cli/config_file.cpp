@@ -18,9 +18,8 @@ namespace lockstep::cli {
 
 namespace {
 
-// The long name of an option: a string in cxxopts 3.0, a list since 3.1.
-[[maybe_unused]] std::string long_name(const std::string& name) { return name; }
-[[maybe_unused]] std::string long_name(const std::vector<std::string>& names) { return names.front(); }
+/// An option may have further long names, which the help omits.
+std::string long_name(const std::vector<std::string>& names) { return names.front(); }
 
 /// Refuses a word that is no option and has no place: forgotten --set, misspelt option.
 void refuse_left_over(const cxxopts::Options& options, const std::string& word) {
@@ -42,10 +41,11 @@ void refuse_left_over(const cxxopts::Options& options, const std::string& word) 
               cure + "`" + options.program() + " --help` lists the options");
 }
 
-/// cxxopts also tells defaults that are empty.
+/// cxxopts also prints default and implicit values that are empty.
 std::string help_text(const cxxopts::Options& options) {
   static const std::regex kEmptyDefault(R"re(\s*\(default:\s*""\))re");
-  return std::regex_replace(options.help(), kEmptyDefault, "");
+  static const std::regex kEmptyImplicit(R"re(\(=\)\])re");
+  return std::regex_replace(std::regex_replace(options.help(), kEmptyDefault, ""), kEmptyImplicit, "]   ");
 }
 
 }  // namespace

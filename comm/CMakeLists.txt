@@ -9,6 +9,7 @@ lockstep_library(
           autotune/model.cpp
           autotune/sweep.cpp
           bench/bench_allreduce.cpp
+          bench/bench_call.cpp
           bench/bench_costs.cpp
           bench/bench_report.cpp
           bench/bench_sweep.cpp
@@ -74,6 +75,7 @@ lockstep_library(
           forecast/gather_schedule.cpp
   HOT chunks.cpp
       collective_plans.cpp
+      link_probe.cpp
       collectives.cpp
       control.cpp
       exchange.cpp

@@ -8,6 +8,7 @@
 
 #include "comm/allreduce/runner.h"
 #include "comm/collective_plans.h"
+#include "comm/link_probe.h"
 #include "comm/note.h"
 #include "comm/rank_group.h"
 #include "core/device/memory.h"
@@ -44,7 +45,9 @@ class PlannedCollectives final : public Collectives {
   [[nodiscard]] int rank() const noexcept override { return transport_->rank(); }
   [[nodiscard]] int size() const noexcept override { return transport_->size(); }
   [[nodiscard]] Topology topology() const override { return topology_; }
-  void plan_for_placement(const Topology& placement) override { topology_ = placement; }
+  void plan_for_placement(const Topology& placement) override {
+    topology_ = placement.with_latency_bytes(topology_.latency_bytes());
+  }
   [[nodiscard]] std::int64_t elements_sent_in_sum(std::int64_t count) override {
     return plan_for(count).cost().elements;
   }
@@ -194,7 +197,9 @@ class PlannedCollectives final : public Collectives {
 
 std::unique_ptr<Collectives> make_collectives(std::unique_ptr<Transport> transport,
                                               std::shared_ptr<const Schedule> schedule) {
-  const Topology topology = transport->topology();
+  Topology topology = transport->topology();
+  if (schedule->follows_link() && transport->has_unknown_link())
+    topology = topology.with_latency_bytes(measure_latency_bytes(*transport));
   return std::make_unique<PlannedCollectives>(std::move(transport), std::move(schedule), topology);
 }
 

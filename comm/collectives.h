@@ -72,7 +72,8 @@ class Collectives {
   [[nodiscard]] virtual std::unique_ptr<Collectives> among(std::vector<int> ranks) = 0;
 };
 
-/// `schedule` is shared by all sums. Streams that were used must have passed before it is destroyed.
+/// Collective if the schedule follows the link, which it may then measure. `schedule` is shared by all sums.
+/// Streams that were used must have passed before it is destroyed.
 [[nodiscard]] std::unique_ptr<Collectives> make_collectives(std::unique_ptr<Transport> transport,
                                                             std::shared_ptr<const Schedule> schedule);
 

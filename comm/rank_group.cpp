@@ -79,7 +79,7 @@ std::unique_ptr<Transport> split_transport(Transport& parent, std::vector<int> r
 Topology topology_of(const std::vector<int>& ranks, const Topology& whole) {
   std::vector<int> nodes;
   for (const int rank : ranks) nodes.push_back(whole.node_of(rank));
-  return Topology(nodes);
+  return Topology(nodes).with_latency_bytes(whole.latency_bytes());
 }
 
 }  // namespace lockstep::comm

@@ -1,4 +1,4 @@
-// Which node each rank runs on: what a schedule may know about where ranks are.
+// What an algorithm may know about the network: the node of each rank, and the link between the nodes.
 #pragma once
 
 #include <algorithm>
@@ -55,6 +55,15 @@ class Topology {
     return placement_ ? members(node)[static_cast<std::size_t>(place)] : place;
   }
 
+  /// The bandwidth-delay product of the slowest link: the bytes that take as long as one message's latency.
+  [[nodiscard]] double latency_bytes() const noexcept { return latency_bytes_; }
+  [[nodiscard]] Topology with_latency_bytes(double bytes) const {
+    Topology linked = *this;
+    linked.latency_bytes_ = bytes;
+    return linked;
+  }
+
+  /// Compares only the placement. The link changes no result.
   friend bool operator==(const Topology& a, const Topology& b) noexcept {
     if (a.placement_ == b.placement_) return a.ranks_ == b.ranks_;
     return a.placement_ && b.placement_ && a.placement_->nodes == b.placement_->nodes;
@@ -70,6 +79,7 @@ class Topology {
   }
 
   int ranks_;
+  double latency_bytes_ = 125'000;  // 10 us at 100 Gbit/s, for a link that is neither stated nor measured
   std::shared_ptr<const Placement> placement_;  // null: one node
 };
 

@@ -5,6 +5,8 @@
 #include <string>
 #include <utility>
 
+#include "core/system/simulated_time.h"
+
 namespace lockstep::comm {
 
 ProcessTraffic& process_traffic() noexcept {
@@ -19,6 +21,18 @@ void log_step_traffic(int rank, std::int64_t bytes) {
   static std::int64_t logged_ns = 0;
   const std::int64_t now_ns = process_traffic().link_ns;
   file << bytes << ' ' << now_ns - std::exchange(logged_ns, now_ns) << '\n' << std::flush;
+}
+
+void log_simulated_step(int rank) {
+  static const char* const path = std::getenv("LOCKSTEP_TRAFFIC");
+  const std::int64_t computed_ns = process_traffic().computed_ns;
+  if (path == nullptr || computed_ns == 0) return;
+  static std::ofstream file(path + ("time-" + std::to_string(rank)));
+  static std::int64_t logged_ns = 0, logged_computed_ns = 0;
+  const std::int64_t now_ns = simulated_ns();
+  file << now_ns - std::exchange(logged_ns, now_ns) << ' '
+       << computed_ns - std::exchange(logged_computed_ns, computed_ns) << '\n'
+       << std::flush;
 }
 
 void log_traffic_cycle(std::int64_t steps) {

@@ -80,6 +80,8 @@ class Transport {
   [[nodiscard]] virtual int size() const noexcept = 0;
   /// Where the ranks are.
   [[nodiscard]] virtual Topology topology() const { return size(); }
+  /// True when it moves host memory between real nodes, so that only a measurement can tell their link.
+  [[nodiscard]] virtual bool has_unknown_link() const { return false; }
   /// Enqueues: starts all sends and receives together and completes when all are done, so a ring step or a
   /// swap cannot deadlock. Messages between a pair of ranks keep their order; both sides name the same bytes.
   /// Sends to oneself are allowed. Spans stay untouched by others until the stream has passed. A deadline
@@ -144,8 +146,8 @@ class World {
   [[nodiscard]] virtual std::unique_ptr<Mailbox> mailbox(double deadline_s);
   /// Whether messages of its transports may lie in GPU memory: CUDA-aware MPI.
   [[nodiscard]] virtual bool takes_gpu_memory() const { return false; }
-  /// The library's own all-reduce as its users call it, for benchmarks. Collective.
-  [[nodiscard]] virtual std::vector<Baseline> baselines() { return {}; }
+  /// The library's own collective as its users call it, for benchmarks. Collective.
+  [[nodiscard]] virtual std::vector<Baseline> baselines(const BenchedCall& /*call*/) { return {}; }
   /// Collective. For transports that move bytes by other means than this world: where they say what they are
   /// in, so that the report of an expired wait can name who did not come. Null: this world has none.
   [[nodiscard]] virtual std::shared_ptr<Watchpost> watchpost() { return nullptr; }

@@ -80,7 +80,8 @@ void select_level(const StepLoad& load, const Machine& machine, const ScheduleCh
 }  // namespace
 
 comm::VirtualNetwork Machine::network(int ranks) const {
-  const comm::Topology topology = comm::Topology::in_blocks(ranks, ranks_per_node);
+  comm::Topology topology = comm::Topology::in_blocks(ranks, ranks_per_node);
+  if (topology.nodes() > 1) topology = topology.with_latency_bytes(across.latency_s / across.s_per_byte);
   const auto [name, settings] = comm::part_called(comm::fabrics(), fabric);
   return {.topology = topology,
           .inside = inside,

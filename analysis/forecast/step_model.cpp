@@ -26,7 +26,7 @@ comm::VirtualNetwork group_network(comm::VirtualNetwork all, int members) {
   std::vector<int> nodes(static_cast<std::size_t>(members));
   for (int rank = 0; rank < members; ++rank)
     nodes[static_cast<std::size_t>(rank)] = all.topology.node_of(rank);
-  all.topology = comm::Topology(nodes);
+  all.topology = comm::Topology(nodes).with_latency_bytes(all.topology.latency_bytes());
   return all;
 }
 

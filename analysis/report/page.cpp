@@ -22,7 +22,7 @@ td span{white-space:nowrap}
 th:first-child,td:first-child{text-align:left}th{vertical-align:bottom}
 pre{white-space:pre-wrap;overflow-wrap:anywhere;font-size:.8rem;background:#f5f5f5;padding:.6rem}
 .bar{width:7rem;height:.7rem;vertical-align:middle}td.words,th.words{text-align:left}td.words{overflow-wrap:anywhere}
-.caveat{border-left:4px solid #d55e00;padding:.3rem .7rem;background:#fdf3ec}.advice{border-top:2px solid #999;margin-top:2rem}
+.caveat{border-left:4px solid #d55e00;padding:.3rem .7rem;background:#fdf3ec}summary{cursor:pointer}body>details{margin:.5rem 0}body>details>summary{font-weight:600}
 .matrix{min-width:26rem;max-width:44rem}
 .samples{display:grid;grid-template-columns:repeat(auto-fill,minmax(10rem,1fr));gap:1rem}
 .samples table{font-size:.8rem}.samples td{white-space:normal;overflow-wrap:anywhere}
@@ -33,7 +33,7 @@ pre{white-space:pre-wrap;overflow-wrap:anywhere;font-size:.8rem;background:#f5f5
 .cards td,.cards td:first-child{display:flex;justify-content:space-between;gap:1rem;border:0;padding:.1rem 0;text-align:right}
 .cards td::before{content:attr(data-name);color:#444;text-align:left}.cards td:first-child{font-weight:600}}
 @media print{.matrix{min-width:0}body{font-size:10pt;max-width:none;padding:0}.figures{grid-template-columns:1fr 1fr}.table{overflow:visible}
-table{font-size:8pt}tr,.title{break-inside:avoid}.title,h2{break-after:avoid}th,td{padding:.15rem .25rem}figcaption{font-size:8pt}.advice{break-before:page;border:0}details:not([open]){display:none}}
+table{font-size:8pt}tr,.title{break-inside:avoid}.title,h2{break-after:avoid}th,td{padding:.15rem .25rem}figcaption{font-size:8pt}details:not([open]){display:none}}
 )";
 
 }  // namespace

@@ -126,12 +126,15 @@ Row row_of(const Study& study, const Curve& curve, const Point& reference, const
   row.other_cores = mean(point.launches, &Launch::other_cores);
   row.idle_cores = mean(point.launches, &Launch::idle_cores);
   row.training = training_time(study, point, point.batch, row.step_ms.value);
-  if (row.apart) {  // the traced steps are no whole periods, so the wait is what their work leaves of a step
+  if (row.apart) {  // the traced steps are no whole periods, so the wait is that of the timed ones
     Phases& work = row.phases;
     work = mean(point.launches, &Launch::phases,
                 {&Phases::data, &Phases::forward, &Phases::backward, &Phases::update});
-    work.exposed = std::max(0.0, row.step_ms.value - work.data - work.forward - work.backward - work.update);
-    work.other = work.encoding = work.communication = kUnknown;
+    const double rest_ms =
+        std::max(0.0, row.step_ms.value - work.data - work.forward - work.backward - work.update);
+    work.exposed = std::fmin(mean(point.launches, &Launch::waited_ms), rest_ms);  // older studies lack it
+    work.other = rest_ms - work.exposed;
+    work.encoding = work.communication = kUnknown;
     return row;
   }
   add_trace_means(reference, point.launches, row);

@@ -21,6 +21,12 @@ namespace {
 /// Earlier versions stored this disclosure as a note.
 bool notes_shared_cores(const std::string& note) { return note.find(" ranks shared ") != std::string::npos; }
 
+bool has_real_times(const Study& study) {
+  return std::ranges::any_of(study.points, [](const Point& point) {
+    return !std::ranges::all_of(point.launches, &Launch::is_simulated);
+  });
+}
+
 void add_simulations(const Study& study, std::vector<std::string>& disclosures) {
   bool straggler = false, shared_gpus = false;
   const bool knows_stragglers = trainer::settings_in(study.config).contains("debug.straggler_rank");
@@ -45,6 +51,12 @@ void add_simulations(const Study& study, std::vector<std::string>& disclosures) 
   if (!links.empty())
     disclosures.push_back(
         fmt::format("The network is simulated: {} (debug.link).", fmt::join(links, " or ")));
+  if (uses_simulated_time(study) && !has_real_times(study))
+    disclosures.emplace_back("All times are simulated: only those sleeps and that link take any.");
+  else if (uses_simulated_time(study))
+    disclosures.emplace_back(
+        "Times are simulated, so that only those sleeps and that link take any, but those of asynchronous "
+        "rules are measured.");
   if (straggler) disclosures.emplace_back("A straggler is simulated (debug.straggler_rank).");
   if (shared_gpus) disclosures.emplace_back("Ranks may have shared GPUs (device.cuda.share).");
 }
@@ -150,7 +162,7 @@ std::string unrepeated_text(const Study& study) {
       names.push_back(ranks_text(point.ranks) + batch_text(point, ", batch ") +
                       settings_text(point.settings, ", "));
   }
-  if (names.empty()) return "";
+  if (names.empty() || !has_real_times(study)) return "";
   if (all)
     return "No point has three launches, so the uncertainty of the step times and their ratios is unknown.";
   return fmt::format("Fewer than three launches, so the uncertainty of their figures is unknown: {}.",
@@ -168,7 +180,7 @@ bool spans_invocations(const Study& study) {
 std::vector<std::string> disclosures_of(const Study& study) {
   std::vector<std::string> disclosures = script_disclosures(study);
   add_simulations(study, disclosures);
-  add_sharing(study, disclosures);
+  if (has_real_times(study)) add_sharing(study, disclosures);
   add_mixed_hardware(study, disclosures);
   for (const std::string& note : study.notes)
     if (notes_shared_cores(note)) disclosures.push_back(note);
@@ -178,10 +190,10 @@ std::vector<std::string> disclosures_of(const Study& study) {
 std::vector<std::string> caveats_of(const Study& study) {
   std::vector<std::string> caveats = script_caveats(study);
   add_missing_points(study, caveats);
+  if (has_real_times(study)) add_disturbances(study, caveats);
   if (const std::string text = unrepeated_text(study); !text.empty() && !study.chooses)
     caveats.push_back(text);
   if (!study.chooses) add_unlike_traces(study, caveats);
-  add_disturbances(study, caveats);
   for (const std::string& note : study.notes)
     if (!notes_shared_cores(note)) caveats.push_back(note);
   return caveats;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <cstdlib>
+#include <fstream>
 #include <numeric>
 
 #include "analysis/report/statistics.h"
@@ -10,6 +11,7 @@
 #include "analysis/scaling/plan.h"
 #include "analysis/scaling/traffic.h"
 #include "core/error.h"
+#include "core/system/input_file.h"
 #include "trainer/metric/criterion.h"
 
 namespace lockstep::scaling {
@@ -82,6 +84,39 @@ TrainingCurve curve_called(const std::vector<TrainingCurve>& curves, const std::
   return found == curves.end() ? TrainingCurve{metric, {}} : *found;
 }
 
+/// The steps of a rank in simulated time (comm/traffic_log.h).
+struct SimulatedSteps {
+  std::vector<double> step_ms, computed_ms;
+};
+
+SimulatedSteps read_simulated_steps(const std::string& directory, int rank, std::size_t most) {
+  std::ifstream file = open_if_regular(directory + "/traffic-time-" + std::to_string(rank));
+  SimulatedSteps steps;
+  for (double step_ns = 0, computed_ns = 0; steps.step_ms.size() < most && file >> step_ns >> computed_ns;) {
+    steps.step_ms.push_back(step_ns / 1e6);
+    steps.computed_ms.push_back(computed_ns / 1e6);
+  }
+  return steps;
+}
+
+/// Returns nothing if the launch has not recorded simulated time. Asynchronous rules and GPUs do not.
+std::optional<Launch> simulated_launch(const std::string& directory, int ranks, std::vector<RunEvent> steps) {
+  constexpr std::size_t kStepsAhead = 2;  // the computation is counted when it is enqueued
+  std::vector<double> computed_ms;
+  for (int rank = 0; rank < ranks; ++rank) {
+    const SimulatedSteps own = read_simulated_steps(directory, rank, steps.size());
+    if (own.step_ms.size() < steps.size() || steps.size() <= 2 * kStepsAhead) return std::nullopt;
+    const auto regular = std::span(own.computed_ms).subspan(kStepsAhead, steps.size() - 2 * kStepsAhead);
+    computed_ms.push_back(std::reduce(regular.begin(), regular.end()) / static_cast<double>(regular.size()));
+    if (rank > 0) continue;
+    for (std::size_t step = 0; step < steps.size(); ++step) steps[step].step_ms = own.step_ms[step];
+  }
+  Launch launch = launch_of_steps(steps, traffic_cycle(directory));
+  if (!(launch.step_ms > 0)) return std::nullopt;
+  add_simulated_work(computed_ms, launch);
+  return launch;
+}
+
 }  // namespace
 
 std::string metric_of(const std::string& target) { return target.substr(0, target.find(' ')); }
@@ -152,9 +187,12 @@ Launch launch_of_steps(const std::vector<RunEvent>& steps, std::int64_t cycle) {
                 .p95_ms = report::quantile(times, 0.95),
                 .steps = static_cast<std::int64_t>(warm.size()),
                 .left_out = static_cast<std::int64_t>(cold)};
-  for (const RunEvent& step : warm)
+  launch.waited_ms = 0;
+  for (const RunEvent& step : warm) {
+    launch.waited_ms += step.exposed_comm_ms / count;
     for (const auto& bucket : step.compression)
       launch.phases.encoding += (bucket.encode_ms + bucket.decode_ms) / count;
+  }
   if (has_cycle || std::ranges::any_of(warm, &RunEvent::asynchronous)) {
     launch.step_ms = std::accumulate(times.begin(), times.end(), 0.0) / count;
     return launch;
@@ -178,6 +216,13 @@ double exposed_of(const std::vector<RunEvent>& steps) {
   return report::median(sent) - report::median(unsent);
 }
 
+void simulate_times(const Point& point, TargetRun& run) {
+  if (point.launches.empty() || !point.launches.front().is_simulated) return;
+  const double step_s = point.launches.front().step_ms / 1e3;
+  run.seconds = run.steps * step_s;
+  for (TimedValue& each : run.evaluations) each.seconds = static_cast<double>(each.step) * step_s;
+}
+
 std::optional<TargetRun> read_target_run(const std::string& directory) {
   const report::StoredRun run = report::read_stored_run(directory);
   if (run.outcome.exit_code == static_cast<int>(Fault::diverged)) return TargetRun{.diverged = true};
@@ -191,7 +236,7 @@ std::optional<TargetRun> read_target_run(const std::string& directory) {
                        curve_called(curves_in(directory, false), metric_of(summary->target->until)).values)};
 }
 
-Launch read_launch_times(const std::string& directory, int ranks, int timed) {
+Launch read_launch_times(const std::string& directory, int ranks, int timed, bool prefers_simulated) {
   std::vector<RunEvent> steps;
   trainer::read_events(directory, [&](const RunEvent& line) {
     if (line.step_ms >= 0) steps.push_back(line);
@@ -201,6 +246,8 @@ Launch read_launch_times(const std::string& directory, int ranks, int timed) {
   if (steps.empty())
     throw Error(Fault::internal, "the launch in '" + directory + "' logged no steps",
                 "see launch.log in that directory");
+  if (prefers_simulated)
+    if (std::optional<Launch> simulated = simulated_launch(directory, ranks, steps)) return *simulated;
   Launch launch = launch_of_steps(steps, traffic_cycle(directory));
   launch.exposed_ms = exposed_ms;
   if (steps.front().asynchronous) return launch;  // the breakdown compares the same step on all ranks

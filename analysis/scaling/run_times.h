@@ -37,9 +37,13 @@ void add_traces(const std::vector<std::vector<Span>>& ranks, Launch& launch);
 /// Adds the same timings from the diagnosis of a script, unless that could not measure the waiting.
 void add_diagnosis(const trainer::LiveStatus& status, Launch& launch);
 
+/// Adds the same timings for a launch in simulated time, given the mean computation of each rank in a step.
+void add_simulated_work(const std::vector<double>& computed_ms, Launch& launch);
+
 /// Reads the run in `directory`, whose first `timed` steps precede the traced and comparison steps. Throws
-/// Fault::internal if it logged no steps.
-[[nodiscard]] Launch read_launch_times(const std::string& directory, int ranks, int timed);
+/// Fault::internal if it logged no steps. `prefers_simulated`: see uses_simulated_time().
+[[nodiscard]] Launch read_launch_times(const std::string& directory, int ranks, int timed,
+                                       bool prefers_simulated = false);
 
 /// The metric that `lockstep run --trial` logs: the training loss, averaged over ranks and recent steps.
 inline constexpr const char* kTrainingLoss = "train_loss";
@@ -66,6 +70,9 @@ struct TrainingCurve {
 /// Sets `reached`, `steps` and `seconds` from the first evaluation that meets the threshold, or else the
 /// last.
 void set_time_to_target(const std::string& metric, double threshold, TargetRun& run);
+
+/// Replaces the times of a training by those of its steps in simulated time, if the point has that.
+void simulate_times(const Point& point, TargetRun& run);
 
 /// Reads a training with `train.until`; empty unless it is done or has diverged.
 [[nodiscard]] std::optional<TargetRun> read_target_run(const std::string& directory);

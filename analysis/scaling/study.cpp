@@ -65,6 +65,19 @@ std::string simulated_link_of(const Study& study, const Curve& curve) {
   return link;
 }
 
+bool uses_simulated_time(const Study& study) {
+  const auto is_simulated = [&](const Curve& curve) {
+    const auto has = [&](const char* key) { return number_setting(study.config, curve.settings, key) > 0; };
+    return !simulated_link_of(study, curve).empty() && (has("debug.step_ms") || has("debug.sample_ms"));
+  };
+  if (study.script || study.curves.empty() || !std::ranges::all_of(study.curves, is_simulated)) return false;
+  const auto has_simulated = [](const Point& point) {
+    return std::ranges::any_of(point.launches, &Launch::is_simulated);
+  };
+  return std::ranges::any_of(study.points, has_simulated) ||
+         std::ranges::all_of(study.points, [](const Point& point) { return point.launches.empty(); });
+}
+
 double number_setting(const std::string& config, const std::vector<std::string>& settings,
                       const std::string& key) {
   const std::string value = text_setting(config, settings, key);

@@ -70,6 +70,8 @@ struct Launch {
   double mean_wire_bytes = kUnknown;  ///< over the ranks
   double link_ms = kUnknown;          ///< of a step if only the simulated link took time
   double nominal_bytes = kUnknown;    ///< of a ring, in place of those of a library's all-reduce
+  double waited_ms = kUnknown;        ///< by rank 0 for other ranks, the mean over the timed steps
+  bool is_simulated = false;          ///< its times are those of core/system/simulated_time.h
 };
 
 /// Where the ranks of a point ran, as they recorded it themselves. Counts are 0 if unknown.
@@ -188,6 +190,10 @@ struct Study {
 [[nodiscard]] Synchronisation synchronisation_of(const Study& study, const Point& point);
 /// The simulated link of a curve, as in debug.link; empty: none.
 [[nodiscard]] std::string simulated_link_of(const Study& study, const Curve& curve);
+/// Whether the launches take simulated time (core/system/simulated_time.h), as far as they have recorded it.
+/// That needs a config with a simulated link and simulated computation in all curves, and no earlier launches
+/// that all took real time.
+[[nodiscard]] bool uses_simulated_time(const Study& study);
 /// The numeric value of `key` in the resolved config `config` with the sweep `settings`; 0 if it has none.
 [[nodiscard]] double number_setting(const std::string& config, const std::vector<std::string>& settings,
                                     const std::string& key);

@@ -12,6 +12,7 @@
 #include "analysis/scaling/panels.h"
 #include "analysis/scaling/run_times.h"
 #include "analysis/scaling/tables.h"
+#include "comm/link_text.h"
 
 namespace lockstep::scaling {
 
@@ -112,6 +113,8 @@ std::string breakdown_chart(const std::vector<Row>& rows, const std::string& not
                          .parts = {"forward", "backward", "update", "other work", "communication",
                                    "waiting for other ranks", "data wait"},
                          .note = note};
+  if (std::ranges::any_of(rows, [](const Row& row) { return row.point->launches.front().is_simulated; }))
+    chart.parts[3] = "simulated computation";
   std::vector<const Curve*> curves;
   curves.reserve(rows.size());
   for (const Row& row : rows) curves.push_back(row.curve);
@@ -132,7 +135,8 @@ std::string breakdown_chart(const std::vector<Row>& rows, const std::string& not
                     {phases.forward, phases.backward, phases.update, phases.other + own, sums - own,
                      std::max(0.0, phases.exposed - sums), phases.data}};
     if (row.apart)
-      bar.parts = {phases.forward, phases.backward, phases.update, 0, 0, 0, phases.data, phases.exposed};
+      bar.parts = {phases.forward, phases.backward, phases.update, phases.other, 0, 0,
+                   phases.data,    phases.exposed};
     // Traced steps take another time than timed ones, so they give only the proportions.
     const double scale = row.step_ms.value / std::reduce(bar.parts.begin(), bar.parts.end());
     for (double& part : bar.parts) part *= scale;
@@ -228,6 +232,15 @@ std::string target_bytes_chart(const Study& study, const std::vector<Row>& rows,
   return report::svg(chart);
 }
 
+/// Returns the bandwidth of one message in Mbit/s over its size in MB, from 1 kB to 10 MB.
+report::Line stated_link_line(const std::string& link) {
+  const comm::Line stated = comm::parse_link(link);
+  report::Line line{"simulated link", {}};
+  for (const double bytes : {1e3, 1e4, 1e5, 1e6, 1e7})
+    line.marks.push_back({bytes / 1e6, {8e-6 * bytes / stated.at(bytes)}});
+  return line;
+}
+
 /// The calibrated link over the size of a message, and each variant's largest size at its bytes per step.
 std::string bandwidth_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
   constexpr double kBytesPerMb = 1e6, kMbitPerByte = 8e-6;
@@ -242,6 +255,8 @@ std::string bandwidth_chart(const Study& study, const std::vector<Row>& rows, co
   for (const auto& [bytes, seconds] : (network.across.swaps.empty() ? network.inside : network.across).swaps)
     if (bytes >= kSmallestBytes)
       chart.lines[0].marks.push_back({bytes / kBytesPerMb, {kMbitPerByte * bytes / seconds}});
+  if (uses_simulated_time(study))
+    chart.lines[0] = stated_link_line(simulated_link_of(study, study.curves.front()));
   for (const Row& row : rows) {
     const bool has_traffic = row.busbw > 0 && row.wire_bytes > 0;
     const bool is_largest = &row == &rows.back() || (&row + 1)->reference;  // a reference begins a variant
@@ -313,6 +328,25 @@ std::string training_chart(const Study& study, const std::vector<Row>& rows, con
 
 }  // namespace
 
+StudyFigure short_breakdown(const std::vector<Row>& rows) {
+  constexpr std::size_t kMostBars = 8;
+  std::vector<Row> shown = rows;
+  if (shown.size() > kMostBars) {
+    const int largest =
+        std::ranges::max(rows, {}, [](const Row& row) { return row.point->ranks; }).point->ranks;
+    std::erase_if(shown, [&](const Row& row) {
+      return row.point->ranks != largest || row.curve->mode != rows.front().curve->mode;
+    });
+    std::ranges::stable_sort(shown, {}, [](const Row& row) { return row.step_ms.value; });
+    shown.resize(std::min(shown.size(), kMostBars));
+  }
+  if (shown.size() == rows.size()) return {};
+  return {"", breakdown_chart(shown, ""),
+          fmt::format("The fastest variants at the largest size, in {} scaling. Bars are labelled ranks x "
+                      "samples per rank.",
+                      mode_name(rows.front().curve->mode))};
+}
+
 std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row>& rows,
                                        const std::string& note) {
   const StudyFigure curves{
@@ -348,7 +382,7 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
            "Speed-up divided by the ideal speed-up."},
           {"breakdown.svg", breakdown_chart(rows, note),
            "Bars are labelled ranks x samples per rank. Each has the step time of the table, divided in the "
-           "proportions of the traces. The waits of a rule are what the traced work leaves of a step."},
+           "proportions of the traces. The waits of a rule are those of rank 0 in the timed steps."},
           {"time-to-target.svg", target_chart(study, rows, ranks_per_node, note),
            std::string("Training time without start-up. ") +
                (has_one_size(rows) ? "Labels have the range of the seeds. "

@@ -17,5 +17,7 @@ struct StudyFigure {
 /// Always the same files in the same order. `note` is printed in each figure.
 [[nodiscard]] std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row>& rows,
                                                      const std::string& note);
+/// Returns a breakdown with at most eight bars, or an empty figure if the whole one is no larger.
+[[nodiscard]] StudyFigure short_breakdown(const std::vector<Row>& rows);
 
 }  // namespace lockstep::scaling

@@ -143,6 +143,8 @@ static void list_fields(JsonFields& field, Launch& self) {
   field.when(std::isfinite(self.mean_wire_bytes), "mean_wire_bytes", self.mean_wire_bytes);
   field.when(std::isfinite(self.link_ms), "link_ms", self.link_ms);
   field.when(std::isfinite(self.nominal_bytes), "nominal_bytes", self.nominal_bytes);
+  field.when(std::isfinite(self.waited_ms), "waited_ms", self.waited_ms);
+  field.when(self.is_simulated, "is_simulated", self.is_simulated);
   field.check(self.step_ms > 0);
 }
 

@@ -117,6 +117,34 @@ std::string steps_to_target(const Row& row) {
   return fmt::format("not reached in {:.0f}", runs.front().steps);
 }
 
+/// Returns all rows if they are few, and else the largest size of each variant. If those are still too many,
+/// it keeps the fastest of each mode, and the one that reaches the target first.
+std::vector<const Row*> summary_rows(const std::vector<Row>& rows) {
+  constexpr std::size_t kMostRows = 12;
+  std::vector<const Row*> shown;
+  for (const Row& row : rows) {
+    const bool is_largest = &row == &rows.back() || (&row + 1)->reference;  // a reference begins a variant
+    if (rows.size() <= kMostRows || is_largest) shown.push_back(&row);
+  }
+  if (shown.size() <= kMostRows) return shown;
+  const std::ptrdiff_t per_mode =
+      rows.front().curve->mode == rows.back().curve->mode ? kMostRows : kMostRows / 2;
+  const auto to_target_s = [](const Row* row) { return std::fmin(row->target.seconds.value, HUGE_VAL); };
+  const Row* const soonest = std::ranges::min(shown, {}, to_target_s);
+  const auto ms_per_sample = [](const Row* row) {
+    return row->step_ms.value / static_cast<double>(row->point->batch);
+  };
+  std::erase_if(shown, [&, all = shown](const Row* row) {
+    const auto is_faster = [&](const Row* other) {
+      return other->curve->mode == row->curve->mode &&
+             std::pair(ms_per_sample(other), other) < std::pair(ms_per_sample(row), row);
+    };
+    const bool is_soonest = row == soonest && std::isfinite(to_target_s(row));
+    return !is_soonest && std::ranges::count_if(all, is_faster) >= per_mode;
+  });
+  return shown;
+}
+
 }  // namespace
 
 std::string estimate_text(const Estimate& estimate) {
@@ -196,13 +224,11 @@ std::vector<Table> speed_tables(const std::vector<Row>& rows) {
 }
 
 Table summary_table(const Study& study, const std::vector<Row>& rows) {
-  constexpr std::size_t kMostRows = 12;
   std::vector<const Curve*> curves(rows.size());
   std::ranges::transform(rows, curves.begin(), &Row::curve);
   std::vector<NamedCells> cells;
-  for (const Row& row : rows) {
-    const bool is_largest = &row == &rows.back() || (&row + 1)->reference;  // a reference begins a variant
-    if (cells.size() == kMostRows || (rows.size() > kMostRows && !is_largest)) continue;
+  for (const Row* const shown : summary_rows(rows)) {
+    const Row& row = *shown;
     const bool speeds_up = !row.reference && std::isfinite(row.efficiency.value);
     cells.push_back({row_name(rows, row, 0, 0).front(),
                      {"variant", or_dash(short_name(*row.curve, curves))},

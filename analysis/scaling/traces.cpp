@@ -139,6 +139,20 @@ void add_traces(const std::vector<std::vector<Span>>& ranks, Launch& launch) {
   }
 }
 
+void add_simulated_work(const std::vector<double>& computed_ms, Launch& launch) {
+  std::vector<RankStep> ranks;
+  for (const double work_ms : computed_ms) {
+    const double waited_ms = std::max(0.0, launch.step_ms - work_ms);
+    const double link_ms = std::max(0.0, launch.step_ms - std::ranges::max(computed_ms));
+    ranks.push_back({launch.step_ms, {.exposed = waited_ms, .other = work_ms, .communication = link_ms}});
+  }
+  launch.phases = {};
+  launch.ranks.resize(ranks.size());
+  add_step(ranks, 1, launch);
+  launch.waited_ms = launch.phases.exposed;
+  launch.is_simulated = true;
+}
+
 void add_diagnosis(const trainer::LiveStatus& status, Launch& launch) {
   std::vector<RankStep> ranks;
   for (const trainer::RankStatus& rank : status.ranks) {

@@ -74,12 +74,12 @@ void add_forecast_options(cxxopts::Options& options) {
        cxxopts::value<std::string>()->default_value(""))  //
       ("link",
        "forecast only: inter-node bandwidth and latency, per node (default: as measured; 100Gbit,2us if the "
-       "study has one node)",
+       "study has one node). To simulate a link in the launches, use --set debug.link=1Gbit,50us",
        cxxopts::value<std::string>())  //
       ("ranks-per-node",
        "ranks per node, which share its network link: with --nodes for the launches, and for the forecast "
        "(default: as in the study)",
-       cxxopts::value<int>()->default_value("1"));
+       cxxopts::value<int>());
 }
 
 void add_launch_options(cxxopts::Options& options) {

@@ -6,6 +6,7 @@
 
 #include <algorithm>
 #include <bit>
+#include <cmath>
 
 #include "comm/allreduce/rows.h"
 
@@ -15,13 +16,13 @@ namespace {
 constexpr Setting kDoubleTreeSettings[] = {
     {"segment", SettingType::integer, "0",
      "pipeline segment size in elements: smaller segments fill the pipeline sooner, larger ones need fewer "
-     "messages; 0: eight segments per tree level",
+     "messages; 0: from the latency and bandwidth of the link",
      "[0,inf)"},
 };
 
-/// Filling and draining the pipeline then adds a quarter to the time of its segments, however many ranks
-/// there are. Shorter ones are all latency, and longer ones take too much memory to receive.
-constexpr std::int64_t kSegmentsPerLevel = 8, kShortest = 32768, kLongest = std::int64_t{4} << 20;
+/// With so many segments per level, filling and draining the pipeline adds only a few percent, and more would
+/// only enlarge the plans. Longer segments than kLongest take too much memory to receive.
+constexpr std::int64_t kMostSegmentsPerLevel = 16, kLongest = std::int64_t{4} << 20;
 
 TreePlace relabelled(TreePlace place, auto&& label) {
   for (int* rank : {&place.parent, &place.lower, &place.higher}) {
@@ -38,9 +39,9 @@ class DoubleTree final : public Schedule {
     const int ranks = topology.ranks();
     Plan plan;
     if (ranks == 1 || count == 0) return plan;
-    plan.rounds.resize(static_cast<std::size_t>(rounds(ranks, count)));
+    plan.rounds.resize(static_cast<std::size_t>(rounds(topology, count)));
     const auto places = double_tree_places(rank, ranks);
-    const std::int64_t length = length_of(ranks, count);
+    const std::int64_t length = length_of(topology, count);
     for (int tree = 0; tree < 2; ++tree) {
       const Range half = chunk_of({0, count}, 2, tree);
       const auto index = static_cast<std::size_t>(tree);
@@ -55,7 +56,7 @@ class DoubleTree final : public Schedule {
 
   [[nodiscard]] Plan block_plan(int rank, const Topology& topology, std::int64_t blocks,
                                 std::int64_t block) const override {
-    const std::int64_t length = length_of(topology.ranks(), blocks * block);
+    const std::int64_t length = length_of(topology, blocks * block);
     return DoubleTree(blocks_in(length, block)).plan(rank, topology, blocks);
   }
 
@@ -63,19 +64,20 @@ class DoubleTree final : public Schedule {
   Cost stated_cost(int rank, const Topology& topology, std::int64_t count) const override {
     const int ranks = topology.ranks();
     if (ranks == 1 || count == 0) return {};
-    Cost cost{.rounds = rounds(ranks, count)};
+    Cost cost{.rounds = rounds(topology, count)};
     const auto places = double_tree_places(rank, ranks);
     for (int tree = 0; tree < 2; ++tree) {
       const std::int64_t half = chunk_of({0, count}, 2, tree).count;
       const TreePlace& place = places[static_cast<std::size_t>(tree)];
       const std::int64_t edges = (place.parent >= 0) + (place.lower >= 0) + (place.higher >= 0);
-      cost.messages += edges * pieces(half, length_of(ranks, count));
+      cost.messages += edges * pieces(half, length_of(topology, count));
       cost.elements += edges * half;
     }
     return cost;
   }
 
   std::string_view name() const noexcept override { return "double-tree all-reduce"; }
+  [[nodiscard]] bool follows_link() const noexcept override { return segment_ == 0; }
   bool layout_invariant() const noexcept override { return false; }
 
  private:
@@ -83,15 +85,24 @@ class DoubleTree final : public Schedule {
     return (count + length - 1) / length;
   }
 
-  /// Of a segment, in both trees.
-  std::int64_t length_of(int ranks, std::int64_t count) const {
+  /// Returns the length s of a segment, in both trees. Let L be the elements that take as long as the
+  /// latency. The n / 2s segments of a tree cost L each, and each of the 2(D - 1) rounds that fill or drain
+  /// the pipeline wastes the time of about two segments. The sum nL / 2s + 4s(D - 1) is least at s^2 = nL /
+  /// 8(D - 1).
+  [[nodiscard]] std::int64_t length_of(const Topology& topology, std::int64_t count) const {
     if (segment_ > 0) return segment_;
-    return std::clamp(pieces(longer_half(count), kSegmentsPerLevel * tree_depth(ranks)), kShortest, kLongest);
+    const int depth = tree_depth(topology.ranks());
+    if (depth <= 1) return kLongest;  // two ranks have no pipeline
+    const double latency = topology.latency_bytes() / sizeof(float);
+    const double best = std::sqrt(static_cast<double>(count) * latency / (8.0 * (depth - 1)));
+    const std::int64_t shortest = pieces(longer_half(count), kMostSegmentsPerLevel * depth);
+    const double length = std::min(std::max(best, static_cast<double>(shortest)), double{kLongest});
+    return std::max<std::int64_t>(std::llround(length), 1);
   }
   static std::int64_t longer_half(std::int64_t count) { return count - count / 2; }
 
-  std::int64_t rounds(int ranks, std::int64_t count) const {
-    return pieces(longer_half(count), length_of(ranks, count)) + 2 * tree_depth(ranks) - 1;
+  std::int64_t rounds(const Topology& topology, std::int64_t count) const {
+    return pieces(longer_half(count), length_of(topology, count)) + 2 * tree_depth(topology.ranks()) - 1;
   }
 
   static void add_segment(Plan& plan, const TreePlace& place, int deepest, std::int64_t segment,

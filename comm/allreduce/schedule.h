@@ -113,6 +113,8 @@ class Schedule {
   [[nodiscard]] virtual Cost stated_cost(int rank, const Topology& topology, std::int64_t count) const = 0;
   /// Static text for reports: "ring all-reduce".
   [[nodiscard]] virtual std::string_view name() const noexcept = 0;
+  /// True when the plans depend on Topology::latency_bytes(), which is then worth measuring.
+  [[nodiscard]] virtual bool follows_link() const noexcept { return false; }
   /// True for the transport's own all-reduce (Transport::library_sum).
   [[nodiscard]] virtual bool library() const noexcept { return false; }
   /// True when the ranks' own memory may be summed in place (Transport::shared_sum) instead of running the

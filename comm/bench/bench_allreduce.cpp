@@ -4,6 +4,7 @@
 #include <cstring>
 #include <utility>
 
+#include "comm/bench/bench_call.h"
 #include "comm/bench/bench_pattern.h"
 #include "comm/bench/bench_sweep.h"
 #include "comm/collectives.h"
@@ -24,10 +25,11 @@ class Bench {
   Bench(World& world, const AllreduceBench& options, const BenchSchedule& chosen)
       : Bench(world, options, chosen.name, chosen.schedule,
               {.lent = options.lent_memory && !chosen.own_memory}) {
-    sum_ = [this](FlatSpan data) { collectives_->sum(data, *stream_); };
+    sum_ = [this](FlatSpan data) { call_.run(*collectives_, data, *stream_); };
   }
   Bench(World& world, const AllreduceBench& options, const Baseline& beside)
       : Bench(world, options, beside.name, low_latency_schedule(), {.sums = beside.sums}) {
+    scatters_to_start_ = beside.scatters_to_start;
     sum_ = [this, beside](FlatSpan data) {
       if (beside.enqueue) return beside.enqueue(data, *stream_);
       stream_->host([run = beside.run, data] { run(data); });
@@ -38,8 +40,8 @@ class Bench {
 
   /// A size begins.
   void resize(std::int64_t bytes) {
-    const auto width = static_cast<std::int64_t>(size_of(options_.dtype));
-    data_ = memory_.view(options_.dtype, std::max<std::int64_t>(1, bytes / width));
+    call_ = call_at(bytes);
+    data_ = memory_.view(options_.dtype, call_.array_elements());
     recorded_.reset();
     if (in_a_row(data_) > 1) make_values();
   }
@@ -51,7 +53,7 @@ class Bench {
     if (checked || times == 1) {
       fill();
       const double alone_s = timed(1);
-      if (sums_) wrong_ += wrong();
+      if (sums_ && options_.checks) wrong_ += wrong();
       if (!warmup && times == 1) times_s_.push_back(alone_s);
     }
     if (warmup || times == 1) return;
@@ -66,17 +68,18 @@ class Bench {
     for (double& time_s : times_s_) time_s = control_.maximum(time_s);
     const TimeSummary time = summary_of(std::exchange(times_s_, {}));
     AllreduceRow row{
-        .bytes = static_cast<std::int64_t>(data_.bytes()),
-        .count = data_.count,
+        .bytes = call_.elements() * width(),
+        .count = call_.count(),
         .dtype = options_.dtype,
         .schedule = name_,
         .median_s = time.median_s,
         .min_s = time.min_s,
         .spread = time.spread,
-        .wrong = static_cast<std::int64_t>(control_.sum(static_cast<double>(std::exchange(wrong_, 0))))};
-    const double ranks = collectives_->size();
+        .wrong = static_cast<std::int64_t>(control_.sum(static_cast<double>(std::exchange(wrong_, 0)))),
+        .call = options_.call};
+    if (!options_.checks) row.wrong = -1;
     row.algbw = static_cast<double>(row.bytes) / row.median_s;
-    row.busbw = row.algbw * 2 * (ranks - 1) / ranks;
+    row.busbw = row.algbw * call_.bus_factor();
     return row;
   }
 
@@ -94,10 +97,16 @@ class Bench {
         collectives_(make_collectives(transport_of(world, options, *schedule), schedule)),
         stream_(make_stream(options.device, {.name = "bench"})),
         stopwatch_(make_stopwatch(options.device)),
-        pattern_(world.rank(), world.size(), options.dtype) {
-    const auto bytes = static_cast<std::size_t>(std::max<std::int64_t>(options.max_bytes, 8));
+        pattern_(world.rank(), world.size(), options.dtype),
+        call_(call_at(options.max_bytes)) {
+    const auto bytes = static_cast<std::size_t>(call_.array_elements() * width());
     if (kind.lent) memory_ = collectives_->shared_memory(bytes);
     if (memory_.data() == nullptr) memory_ = allocate(options.device, bytes);
+  }
+
+  [[nodiscard]] std::int64_t width() const { return static_cast<std::int64_t>(size_of(options_.dtype)); }
+  [[nodiscard]] SizedCall call_at(std::int64_t bytes) const {
+    return {options_.call, control_.rank(), control_.size(), bytes / width()};
   }
 
   void fill() {
@@ -114,10 +123,10 @@ class Bench {
     copy_from_host(host.span.data, values_.span);
   }
   [[nodiscard]] std::int64_t wrong() const {
-    if (data_.device.kind == DeviceKind::cpu) return pattern_.count_wrong(data_);
+    if (data_.device.kind == DeviceKind::cpu) return call_.count_wrong(pattern_, data_, scatters_to_start_);
     const FlatArray host = make_array(Device{}, data_.dtype, data_.count);
     copy_to_host(data_, host.span.data);
-    return pattern_.count_wrong(host.span);
+    return call_.count_wrong(pattern_, host.span, scatters_to_start_);
   }
 
   /// On a GPU sums are recorded once, as training records its steps: launching each would hide a short one.
@@ -147,6 +156,8 @@ class Bench {
   std::unique_ptr<Stream> stream_;
   std::unique_ptr<Stopwatch> stopwatch_;
   Pattern pattern_;
+  SizedCall call_;
+  bool scatters_to_start_ = false;
   FlatSpan data_;
   FlatArray values_;
   std::unique_ptr<Recording> recorded_;  ///< of this size: in_a_row() sums
@@ -180,7 +191,7 @@ std::vector<BenchSchedule> bench_schedules(const std::vector<std::string>& names
 
 std::vector<Baseline> baselines_of(World& world, const AllreduceBench& options) {
   if (options.device.kind == DeviceKind::cpu) {
-    std::vector<Baseline> all = world.baselines();
+    std::vector<Baseline> all = world.baselines(options.call);
     all.push_back({"copy",
                    [other = std::make_shared<Memory>()](FlatSpan data) {
                      if (other->bytes() < data.bytes()) *other = allocate(Device{}, data.bytes());
@@ -200,6 +211,9 @@ std::vector<Baseline> baselines_of(World& world, const AllreduceBench& options) 
 std::vector<AllreduceRow> bench_allreduce(World& world, const AllreduceBench& options) {
   check_sweep(options);
   Pattern::check(world.size(), options.dtype);
+  if (options.call.root < 0 || options.call.root >= world.size())
+    throw Error(Fault::config, "the root " + std::to_string(options.call.root) + " is not a rank of this job",
+                "pass a root from 0 to " + std::to_string(world.size() - 1));
   std::vector<std::unique_ptr<Bench>> benches;
   for (const BenchSchedule& schedule : options.schedules) {
     benches.push_back(std::make_unique<Bench>(world, options, schedule));

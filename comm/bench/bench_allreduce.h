@@ -1,10 +1,10 @@
-// Measures all-reduce schedules as nccl-tests does: sizes times schedules, time, algbw, busbw, and how many
-// results were wrong. Inputs are small integers whose sum is exact in any order, so any wrong element is a
-// fault. What is timed is a sum on the communication stream, from a barrier to the last rank's end; short
-// ones run many times in a row. All baselines of a size take turns, so that a disturbance meets them alike;
-// medians and spread are over turns.
+// Measures all-reduce schedules, or another collective, as nccl-tests does: sizes times schedules, time,
+// algbw, busbw, and how many results were wrong. Inputs are small integers whose sum is exact in any order,
+// so any wrong element is a fault. What is timed is a sum on the communication stream, from a barrier to the
+// last rank's end; short ones run many times in a row. All baselines of a size take turns, so that a
+// disturbance meets them alike; medians and spread are over turns.
 //
-// algbw = bytes / time; busbw = algbw * 2(p-1)/p: what a link must carry, comparable at any number of ranks.
+// algbw = bytes / time. busbw is what a link must carry (bench_call.h), comparable at any number of ranks.
 #pragma once
 
 #include <cstdint>
@@ -43,6 +43,9 @@ struct AllreduceBench {
   bool lent_memory = true;
   std::vector<BenchSchedule> schedules;
   std::vector<Baseline> beside;  ///< measured in turn with the schedules
+  BenchedCall call = {};
+  std::int64_t step_bytes = 0;  ///< if positive, it is added from one size to the next, in place of `factor`
+  bool checks = true;           ///< the results
 };
 
 /// One size with one schedule or baseline; the same on every rank.
@@ -56,7 +59,8 @@ struct AllreduceRow {
   double spread = 0;  ///< (75th - 25th percentile) / median
   double algbw = 0;   ///< bytes per second
   double busbw = 0;
-  std::int64_t wrong = 0;  ///< elements, over all ranks and iterations
+  std::int64_t wrong = 0;  ///< elements, over all ranks and iterations; -1: not checked
+  BenchedCall call = {};
 };
 
 /// What `bench allreduce --beside` measures: the library's own all-reduce as its users call it, where the

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <numeric>
 #include <type_traits>
 
 #include "core/error.h"
@@ -28,7 +29,7 @@ void with_type(Dtype dtype, Body&& body) {
     case Dtype::i32:
       return body(static_cast<std::int32_t*>(nullptr));
     default:
-      throw Error(Fault::config, fmt::format("bench allreduce cannot use type {}", name_of(dtype)),
+      throw Error(Fault::config, fmt::format("the benchmark cannot use type {}", name_of(dtype)),
                   "use f32, f64, bf16 or i32");
   }
 }
@@ -37,6 +38,19 @@ double number(Bf16 x) { return static_cast<double>(static_cast<float>(x)); }
 template <class T>
 double number(T x) {
   return static_cast<double>(x);
+}
+
+/// Counts the elements that differ from `period`, repeated from its element `first` on.
+std::int64_t count_differences(FlatSpan data, const std::vector<double>& period, std::int64_t first) {
+  std::int64_t wrong = 0;
+  with_type(data.dtype, [&]<class T>(T*) {
+    std::size_t next = static_cast<std::size_t>(first) % period.size();
+    for (const T x : data.as<T>()) {
+      wrong += number(x) != period[next];
+      if (++next == period.size()) next = 0;
+    }
+  });
+  return wrong;
 }
 
 }  // namespace
@@ -81,16 +95,14 @@ void Pattern::fill(FlatSpan data) const {
   });
 }
 
-std::int64_t Pattern::count_wrong(FlatSpan data) const {
-  std::int64_t wrong = 0;
-  with_type(data.dtype, [&]<class T>(T*) {
-    std::size_t next = 0;
-    for (const T x : data.as<T>()) {
-      wrong += number(x) != sums_[next];
-      if (++next == sums_.size()) next = 0;
-    }
-  });
-  return wrong;
+std::int64_t Pattern::count_wrong(FlatSpan data, std::int64_t first) const {
+  return count_differences(data, sums_, first);
+}
+
+std::int64_t Pattern::count_unlike(FlatSpan data, int rank, std::int64_t first) const {
+  std::vector<double> values(sums_.size());
+  std::iota(values.begin(), values.end(), 0.0);
+  return count_differences(data, values, first + rank);
 }
 
 void Pattern::check(int ranks, Dtype dtype) {

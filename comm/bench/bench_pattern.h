@@ -20,8 +20,10 @@ class Pattern {
  public:
   Pattern(int rank, int ranks, Dtype dtype);
   void fill(FlatSpan data) const;
-  /// Elements that are not the sum over ranks.
-  [[nodiscard]] std::int64_t count_wrong(FlatSpan data) const;
+  /// Elements that are not the sum over ranks. `data` stands for the array from element `first` on.
+  [[nodiscard]] std::int64_t count_wrong(FlatSpan data, std::int64_t first = 0) const;
+  /// Likewise, the elements that are not those of `rank`.
+  [[nodiscard]] std::int64_t count_unlike(FlatSpan data, int rank, std::int64_t first) const;
   /// Throws Fault::config when sums over `ranks` are not exact in `dtype`, or it cannot be summed.
   static void check(int ranks, Dtype dtype);
 

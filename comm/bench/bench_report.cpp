@@ -1,10 +1,11 @@
-// The rows of an all-reduce benchmark as a table in the columns of nccl-tests, and as JSON.
+// The rows of a benchmark as a table in the columns of nccl-tests, and as JSON.
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
 #include <nlohmann/json.hpp>
 
 #include "comm/bench/bench_allreduce.h"
+#include "comm/bench/bench_call.h"
 
 namespace lockstep::comm {
 
@@ -18,6 +19,15 @@ double best_of(const std::vector<AllreduceRow>& rows, std::int64_t bytes, std::s
     best = best == 0 ? row.min_s : std::min(best, row.min_s);
   }
   return best;
+}
+
+BenchedCall call_of(const std::vector<AllreduceRow>& rows) {
+  return rows.empty() ? BenchedCall{} : rows.front().call;
+}
+
+std::string title_of(const BenchedCall& call) {
+  const bool has_root = call.kind == BenchedCall::Kind::broadcast;
+  return std::string(name_of(call.kind)) + (has_root ? " from rank " + std::to_string(call.root) : "");
 }
 
 constexpr std::string_view kLibrary = "mpi_";
@@ -36,9 +46,9 @@ std::string bench_table(const World& world, const std::vector<AllreduceRow>& row
   });
   const char* const unit = is_slow ? "(Mbit/s)" : "(GB/s)";
   const double scale = is_slow ? 8e-6 : 1e-9;
-  std::string text =
-      fmt::format("# all-reduce: {} ranks, {}, rank 0 on {}, where {} rank(s) share {} processors\n",
-                  world.size(), world.description(), world.host(), world.local_size(), world.processors());
+  std::string text = fmt::format("# {}: {} ranks, {}, rank 0 on {}, where {} rank(s) share {} processors\n",
+                                 title_of(call_of(rows)), world.size(), world.description(), world.host(),
+                                 world.local_size(), world.processors());
   text += "# time: median over iterations of the slowest rank, spread: (p75 - p25) / median\n";
   text +=
       fmt::format("#{:>11} {:>12} {:>6}  {:<26} {:>12} {:>12} {:>7} {:>9} {:>9}{} {:>7}\n", "size", "count",
@@ -54,27 +64,29 @@ std::string bench_table(const World& world, const std::vector<AllreduceRow>& row
     text += fmt::format(
         " {:>11} {:>12} {:>6}  {:<26} {:>12.1f} {:>12.1f} {:>7.1f} {:>9.3f} {:>9.3f}{} {:>7}\n", row.bytes,
         row.count, name_of(row.dtype), row.schedule, row.median_s * 1e6, row.min_s * 1e6, row.spread * 100,
-        row.algbw * scale, row.busbw * scale, ratios, row.wrong);
+        row.algbw * scale, row.busbw * scale, ratios, row.wrong < 0 ? "N/A" : std::to_string(row.wrong));
   }
   return text;
 }
 
 std::string bench_json(const World& world, const std::vector<AllreduceRow>& rows) {
-  nlohmann::ordered_json out{{"ranks", world.size()},
+  nlohmann::ordered_json out{{"collective", name_of(call_of(rows).kind)},
+                             {"ranks", world.size()},
                              {"world", world.description()},
                              {"host", world.host()},
                              {"rows", nlohmann::ordered_json::array()}};
   for (const AllreduceRow& row : rows) {
-    out["rows"].push_back({{"bytes", row.bytes},
-                           {"count", row.count},
-                           {"type", name_of(row.dtype)},
-                           {"schedule", row.schedule},
-                           {"time_us", row.median_s * 1e6},
-                           {"min_us", row.min_s * 1e6},
-                           {"spread", row.spread},
-                           {"algbw_gb_s", row.algbw / 1e9},
-                           {"busbw_gb_s", row.busbw / 1e9},
-                           {"wrong", row.wrong}});
+    out["rows"].push_back(
+        {{"bytes", row.bytes},
+         {"count", row.count},
+         {"type", name_of(row.dtype)},
+         {"schedule", row.schedule},
+         {"time_us", row.median_s * 1e6},
+         {"min_us", row.min_s * 1e6},
+         {"spread", row.spread},
+         {"algbw_gb_s", row.algbw / 1e9},
+         {"busbw_gb_s", row.busbw / 1e9},
+         {"wrong", row.wrong < 0 ? nlohmann::ordered_json() : nlohmann::ordered_json(row.wrong)}});
   }
   return out.dump(2);
 }

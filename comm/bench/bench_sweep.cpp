@@ -18,6 +18,10 @@ void check_sweep(const AllreduceBench& options) {
                             options.max_bytes, options.factor),
                 "use 1 <= min <= max and a factor of at least 2");
   }
+  constexpr std::int64_t kMostSizes = 100'000;
+  if (options.step_bytes > 0 && (options.max_bytes - options.min_bytes) / options.step_bytes >= kMostSizes)
+    throw Error(Fault::config, fmt::format("a step of {} bytes gives too many sizes", options.step_bytes),
+                "use a larger step, or a factor");
   if (options.iterations < 1 || options.warmup < 0) {
     throw Error(Fault::config, fmt::format("cannot benchmark with {} iterations", options.iterations),
                 "use at least 1 iteration");
@@ -26,6 +30,11 @@ void check_sweep(const AllreduceBench& options) {
 
 std::vector<std::int64_t> sizes_of(const AllreduceBench& options) {
   std::vector<std::int64_t> sizes;
+  if (options.step_bytes > 0) {
+    for (std::int64_t bytes = options.min_bytes; bytes <= options.max_bytes; bytes += options.step_bytes)
+      sizes.push_back(bytes);
+    return sizes;
+  }
   for (std::int64_t bytes = options.min_bytes;; bytes *= options.factor) {
     sizes.push_back(bytes);
     if (bytes > options.max_bytes / options.factor) return sizes;

@@ -28,6 +28,7 @@ std::vector<Message> messages_of(const nlohmann::json& measured) {
     if (std::ranges::none_of(schedules().rows(), known)) continue;  // the library's own calls, copies
     const auto schedule = bench_schedules({name}).front().schedule;
     if (schedule->library() || schedule->shared()) continue;
+    if (schedule->follows_link()) continue;  // its messages are unknown
     const std::int64_t count = row.at("count");
     const Cost cost = schedule->stated_cost(0, ranks, count);
     if (cost.messages == 0) continue;

@@ -33,6 +33,7 @@ class CarriedTransport final : public HostTransport {
   [[nodiscard]] std::unique_ptr<Transport> duplicate() override {
     return std::make_unique<CarriedTransport>(ranks_, deadline_s());
   }
+  [[nodiscard]] bool has_unknown_link() const override { return topology().nodes() > 1; }
 
  private:
   /// Copies the messages to this rank itself, and passes all others to the caller's Carry in one batch.

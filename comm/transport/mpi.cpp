@@ -37,6 +37,8 @@ class MpiTransport final : public HostTransport {
     return make_mpi_transport(job_, comm_, deadline_s(), piece_bytes_);
   }
 
+  [[nodiscard]] bool has_unknown_link() const override { return topology().nodes() > 1; }
+
   /// Host memory only, whatever MPI takes: Open MPI's MPI_Iallreduce adds on the CPU.
   bool library_sum(FlatSpan data, const Operation& operation, Stream& stream) override {
     const std::optional<MPI_Datatype> type = mpi_datatype(data.dtype);

@@ -43,7 +43,7 @@ struct MpiJob {
 
 /// Collective. MPI_Allreduce, MPI_Iallreduce, and MPI_Iallreduce of 16 parts at once, all waited for as MPI
 /// does: spinning.
-[[nodiscard]] std::vector<Baseline> mpi_baselines(MpiJob& job);
+[[nodiscard]] std::vector<Baseline> mpi_baselines(MpiJob& job, const BenchedCall& call);
 
 /// The MPI type of a dtype that MPI can sum; none for 16-bit floats.
 [[nodiscard]] std::optional<MPI_Datatype> mpi_datatype(Dtype dtype);

@@ -245,7 +245,9 @@ class MpiWorld final : public World, public FaultHandler {
     return make_mpi_mailbox(job_, rank_, deadline_s);
   }
   [[nodiscard]] bool takes_gpu_memory() const override { return job_->cuda_aware; }
-  [[nodiscard]] std::vector<Baseline> baselines() override { return mpi_baselines(*job_); }
+  [[nodiscard]] std::vector<Baseline> baselines(const BenchedCall& call) override {
+    return mpi_baselines(*job_, call);
+  }
   [[nodiscard]] std::shared_ptr<Watchpost> watchpost() override {
     return make_mpi_watchpost(job_, job_->world, deadline_s_);
   }
@@ -324,6 +326,7 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
     return std::make_unique<MpiWorld>(options, duplicate_communicator(MPI_COMM_WORLD));
   }
   exclude_unreachable_interfaces();
+  exclude_network_on_one_host();
   std::optional<Watchdog> timeout;
   if (options.start_s > 0)
     timeout.emplace("start", [&](Watchdog& self) { limit_start_up(self, launch.rank, options); });

@@ -22,6 +22,7 @@
 #include "comm/traffic_log.h"
 #include "core/error.h"
 #include "core/system/launcher.h"
+#include "core/system/simulated_time.h"
 
 namespace lockstep::comm {
 namespace {
@@ -37,7 +38,9 @@ struct LinkClocks {
   struct Ports {
     std::array<std::atomic<std::int64_t>, kMostNodes> out, in;
   };
-  Ports real, alone;  ///< the second in the time of ProcessTraffic::link_ns
+  Ports real;
+  Ports alone;      ///< in the time of ProcessTraffic::link_ns
+  Ports simulated;  ///< in that of core/system/simulated_time.h
 };
 
 std::string clocks_file(std::int64_t name) { return "/lockstep-link-" + std::to_string(name); }
@@ -137,7 +140,7 @@ class SimulatedTransport final : public Transport {
     std::vector<Recv> all_receives(receives.begin(), receives.end());
     for (const auto& [peer, unused] : outgoing) all_sends.push_back({peer, stamp(times->posted)});
     for (auto& [peer, each] : times->incoming) all_receives.push_back({peer, stamp(each.posted)});
-    stream.host([times] { times->posted = {link_clock_ns(), process_traffic().link_ns}; });
+    stream.host([times] { times->posted = {link_clock_ns(), process_traffic().link_ns, simulated_ns()}; });
     real_->transfer(all_sends, all_receives, operation, stream);
     stream.host([this, times, sent] {
       Stamp last;
@@ -150,7 +153,9 @@ class SimulatedTransport final : public Transport {
         };
         arrive(network_->clocks->real, &Stamp::real_ns);
         arrive(network_->clocks->alone, &Stamp::alone_ns);
+        arrive(network_->clocks->simulated, &Stamp::simulated_ns);
       }
+      reach_simulated(last.simulated_ns);
       process_traffic().link_ns = std::max(process_traffic().link_ns.load(), last.alone_ns);
       wait_for_arrival(last.real_ns);
       messages_ += sent.messages;
@@ -160,7 +165,7 @@ class SimulatedTransport final : public Transport {
 
  private:
   struct Stamp {
-    std::int64_t real_ns = 0, alone_ns = 0;
+    std::int64_t real_ns = 0, alone_ns = 0, simulated_ns = 0;
   };
   struct Incoming {
     std::int64_t bytes = 0;
@@ -170,7 +175,9 @@ class SimulatedTransport final : public Transport {
     Stamp posted;
     std::map<int, Incoming> incoming;  ///< by sender
   };
-  static FlatSpan stamp(Stamp& times) { return {&times, 2, Dtype::i64, Device{}}; }
+  static FlatSpan stamp(Stamp& times) {
+    return {&times, sizeof(Stamp) / sizeof(std::int64_t), Dtype::i64, Device{}};
+  }
 
   std::unique_ptr<Transport> real_;
   std::shared_ptr<const SimulatedNetwork> network_;
@@ -241,7 +248,8 @@ std::shared_ptr<World> simulate_link(World& world, const LinkSimulation& simulat
   Control control(world.transport(deadline_s));
   for (const std::int64_t rank : control.gather(std::int64_t{rank_in_job(world)}))
     network->nodes.push_back(static_cast<int>(rank) / simulation.ranks_per_node);
-  network->topology = Topology(network->nodes);
+  network->topology =
+      Topology(network->nodes).with_latency_bytes(network->link.latency_s / network->link.s_per_byte);
   if (network->topology.nodes() == 1) return unchanged;
   network->clocks = &shared_clocks(control);
   return std::make_shared<SimulatedWorld>(world, network, simulation.text());

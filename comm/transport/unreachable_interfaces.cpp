@@ -118,4 +118,13 @@ void exclude_unreachable_interfaces() {
         names.c_str(), this_host().c_str());
 }
 
+void exclude_network_on_one_host() {
+  constexpr const char* kTransports = "OMPI_MCA_btl";
+  if (environment_variable("OMPI_COMM_WORLD_SIZE") == nullptr || has_several_hosts()) return;
+  const char* const selected = environment_variable(kTransports);
+  // The variable replaces the exclusions of a site's file, which usually are the other four.
+  const std::string excluded = selected == nullptr ? "^ofi,openib,uct,usnic" : selected;
+  if (excluded.starts_with('^')) ::setenv(kTransports, (excluded + ",tcp").c_str(), 1);
+}
+
 }  // namespace lockstep::comm

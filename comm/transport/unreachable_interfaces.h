@@ -10,4 +10,8 @@ namespace lockstep::comm {
 /// be faster. Does nothing if the user or the site has selected interfaces.
 void exclude_unreachable_interfaces();
 
+/// Call before MPI_Init. If the job has one host, it excludes Open MPI's network transports, of which TCP
+/// would listen on all interfaces. Does nothing if the user has listed the transports to use.
+void exclude_network_on_one_host();
+
 }  // namespace lockstep::comm

@@ -11,6 +11,7 @@
 #include <vector>
 
 #include "core/device/event_state.h"
+#include "core/system/simulated_time.h"
 #include "core/system/threads.h"
 
 namespace lockstep {
@@ -19,14 +20,18 @@ namespace {
 
 using Failure = std::shared_ptr<const Error>;
 
-/// Completes once. `failure_` is written before the flag is raised and never afterwards.
+/// Completes once. `failure_` and `simulated_ns_` are written before the flag is raised and never afterwards.
 struct HostEvent final : Event::State {
   [[nodiscard]] bool complete() const override { return complete_.load(std::memory_order_acquire); }
-  void wait() const override { complete_.wait(false, std::memory_order_acquire); }
+  void wait() const override {
+    complete_.wait(false, std::memory_order_acquire);
+    reach_simulated(simulated_ns_);
+  }
   [[nodiscard]] Failure failure() const override { return failure_; }
 
   void finish(Failure failure) {
     failure_ = std::move(failure);
+    simulated_ns_ = simulated_ns();
     complete_.store(true, std::memory_order_release);
     complete_.notify_all();
   }
@@ -34,6 +39,7 @@ struct HostEvent final : Event::State {
  private:
   std::atomic<bool> complete_ = false;
   Failure failure_;
+  std::int64_t simulated_ns_ = 0;
 };
 
 /// One entry of the queue: host work, a point to complete, or a point of another stream to wait for.
@@ -41,6 +47,7 @@ struct Task {
   std::function<void()> work = {};
   std::shared_ptr<HostEvent> record = {};
   std::shared_ptr<Event::State> wait = {};
+  std::int64_t enqueued_ns = 0;  ///< in simulated time
 };
 
 /// What the exception being handled means as an Error.
@@ -105,6 +112,7 @@ class HostStream final : public Stream {
 
  private:
   void enqueue(Task&& task) {
+    task.enqueued_ns = simulated_ns();
     bool wake = false;
     {
       const std::lock_guard lock(mutex_);
@@ -147,6 +155,7 @@ class HostStream final : public Stream {
   }
 
   void run(Task& task) {
+    reach_simulated(task.enqueued_ns);
     if (task.record != nullptr) return task.record->finish(failure_);
     try {
       // Also after a failure: whoever sees this stream end may free what the other stream still uses.

@@ -106,6 +106,7 @@ class TrainingLoop {
   void finish_step(const StepResult& result) {
     progress_.wire_bytes += result.new_bytes;
     if (!result.bytes_pending) comm::log_step_traffic(run_.control.rank(), result.wire_bytes);
+    comm::log_simulated_step(run_.control.rank());
     // Count the step before anything can throw, because a rescue saves the weights under this number.
     if (!result.skipped || !result.agreed) progress_.done = result.step + 1;
     // Under a delayed rule, a request can arrive after the save that it asked for, and is then ignored.

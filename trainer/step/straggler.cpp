@@ -1,10 +1,13 @@
 #include "trainer/step/straggler.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
+#include "comm/traffic_log.h"
 #include "core/random.h"
 #include "core/system/host_clock.h"
+#include "core/system/simulated_time.h"
 
 namespace lockstep::trainer {
 
@@ -41,14 +44,24 @@ bool Straggler::slow_in(std::int64_t step) const {
 }
 
 double Straggler::delay(std::int64_t step, Stream& compute, double load) {
-  double seconds = load * device_s_;
+  double slowdown = 0;  // of this step, as a share of sleep_s()
   if (slow_in(step)) {
     const RandomSource random(0, "straggler", static_cast<std::uint64_t>(step));
-    seconds += load * sleep_s() * (1 + jitter_ * (2 * static_cast<double>(random.uniform(0)) - 1));
+    slowdown = 1 + jitter_ * (2 * static_cast<double>(random.uniform(0)) - 1);
   }
-  if (pause_s_ > 0 && step >= pause_step_ && slow_in(pause_step_)) seconds += std::exchange(pause_s_, 0);
+  const bool pauses = pause_s_ > 0 && step >= pause_step_ && slow_in(pause_step_);
+  const double pause_s = pauses ? std::exchange(pause_s_, 0) : 0;
+  const double seconds = load * (device_s_ + slowdown * sleep_s()) + pause_s;
+  // The real computation takes no simulated time, so a straggler prolongs only the simulated one.
+  const std::int64_t computed_ns =
+      std::llround(1e9 * (load * device_s_ * (1 + slowdown * (factor_ - 1)) + pause_s));
+  comm::process_traffic().computed_ns += computed_ns;
   if (factor_ != 1) slept_.push_back({step, seconds, load});
-  if (seconds > 0) compute.host([seconds] { spend_s(seconds); });
+  if (seconds > 0)
+    compute.host([seconds, computed_ns] {
+      spend_s(seconds);
+      simulated_ns() += computed_ns;
+    });
   return seconds;
 }
 

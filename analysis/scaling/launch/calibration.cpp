@@ -119,7 +119,7 @@ class CalibrationLaunches {
     arguments.insert(arguments.end(), {"--run-dir", scratch_});
     forecast::ComputeTime time{.settings = sweep, .batch = batch};
     if (!launch(1, arguments, settings, fmt::format("the compute time at batch size {}", batch))) return time;
-    const Launch times = read_launch_times(scratch_, 1, steps);
+    const Launch times = read_launch_times(scratch_, 1, steps, uses_simulated_time(study_));
     time.step_s = 1e-3 * times.step_ms;
     time.jitter = forecast::jitter_from_quantiles(times.step_ms, times.p95_ms);
     return time;
@@ -143,7 +143,7 @@ class CalibrationLaunches {
 bool calibrate(const Rounds& rounds, const SignalWatch& signals, const Study& study, int max_ranks) {
   if (rounds.minutes <= 0 || study.curves.empty()) return true;
   CalibrationLaunches launches(rounds, signals, study);
-  launches.measure_network(max_ranks);
+  if (!uses_simulated_time(study)) launches.measure_network(max_ranks);
   if (study.script) return !launches.interrupted();  // its batch size cannot be varied
   const double deadline = now_s() + kRepeatWithin_s;
   for (int round = 0; round < std::min(rounds.repeat, kComputeRounds) && (round == 0 || now_s() < deadline);

@@ -121,7 +121,8 @@ Launch timed_launch(const Rounds& rounds, const SignalWatch& signals, Point& poi
   Launch times;
   if (signals.name().empty()) {
     times = study.script ? read_script_launch(folder, rounds.steps, point, study)
-                         : read_launch_times(folder, point.ranks, timed_steps(point, rounds.steps));
+                         : read_launch_times(folder, point.ranks, timed_steps(point, rounds.steps),
+                                             uses_simulated_time(study));
     if (!study.script) describe_launch(folder, point, study);
     study.add_note(add_traffic(folder, point.ranks, times));
     record_unused_settings(folder, point);

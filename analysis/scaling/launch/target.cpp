@@ -109,6 +109,7 @@ class Training {
                   "the training in '" + directory_.string() + "' ended without a result",
                   "see launch.log there");
     result->seed = seed_;
+    simulate_times(point_, *result);
     std::printf("%s  %s\n", with_seed(point_name(point_)).c_str(), outcome_text(*result).c_str());
     std::fflush(stdout);
     return result;

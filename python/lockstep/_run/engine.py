@@ -112,9 +112,10 @@ class Engine:
         ranks = f"{count} ranks" if count > 1 else "1 rank"
         directory, start = self.directory, f"running {self.options.name} on {ranks}"
         if directory.rank == 0:
+            log = shortest_name(f"{directory.path}/{rank_log_name(0)}")
             directory.output.print(
                 f"{start}; CPU collectives use {cpu_backend}; run directory {directory.path}",
-                brief=f"{start}; the details are in {shortest_name(directory.path)}/{rank_log_name(0)}",
+                brief=f"{start}; the details are in {log}",
             )
         self.settings.install(unused_by_rule)
 

@@ -42,7 +42,7 @@ class VerdictPrinter:
         self.causes: set[str] = set()  # those that have been printed
 
     def print(self, verdict: VerdictLines, is_final: bool) -> None:
-        """Prints a verdict. A brief terminal gets each fault once, and one of the usual verdicts."""
+        """Prints a verdict. A brief terminal gets each fault once, and one usual verdict."""
         is_repeated = verdict.cause in self.causes
         self.causes.add(verdict.cause)
         text = f"verdict: {verdict.without_remedy if is_repeated else verdict.whole}"

@@ -24,7 +24,7 @@ class Lockstep(CMakePackage):  # type: ignore[misc]
     conflicts("%gcc@:15")
 
     depends_on("mpi@3.1:", type=("build", "link", "run"))
-    depends_on("cxxopts@3:")
+    depends_on("cxxopts@3.1:")
     depends_on("hdf5@1.10:")
     depends_on("iconv")
     depends_on("libzip")
