@@ -41,14 +41,14 @@ void add_sweep_options(cxxopts::Options& options) {
   const auto text = [](const char* value) { return cxxopts::value<std::string>()->default_value(value); };
   const auto number = [](const char* value) { return cxxopts::value<int>()->default_value(value); };
   auto add = options.add_options();
-  add("b,min,minbytes", "minimum message size in bytes", text("8"));
-  add("e,max,maxbytes", "maximum message size in bytes", text("32M"));
-  add("f,factor,stepfactor", "multiplication factor between sizes", number("4"));
+  add("b,minbytes,min", "minimum message size in bytes", text("8"));
+  add("e,maxbytes,max", "maximum message size in bytes", text("32M"));
+  add("f,stepfactor,factor", "multiplication factor between sizes", number("4"));
   add("i,stepbytes", "fixed increment between sizes, unless a factor is given",
       cxxopts::value<std::string>());
-  add("n,iterations,iters", "timed iterations per size", number("10"));
-  add("w,warmup,warmup_iters", "warm-up iterations per size", number("2"));
-  add("d,type,datatype", "data type: f32, f64, bf16 or i32, or their names in nccl-tests", text("f32"));
+  add("n,iters,iterations", "timed iterations per size", number("10"));
+  add("w,warmup_iters,warmup", "warm-up iterations per size", number("2"));
+  add("d,datatype,type", "data type: f32, f64, bf16 or i32, or their names in nccl-tests", text("f32"));
   add("c,check", "0: do not check the results", number("1"));
   add("r,root", "root of a broadcast", number("0"));
   add("o,op", "reduction; only sum", text("sum"));

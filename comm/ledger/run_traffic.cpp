@@ -84,23 +84,26 @@ void RunTraffic::set_time(Measure& measure, std::int64_t step, double seconds) {
   Step& timed = *(latest_.rbegin() + age);
   timed.*measure.time = seconds;
   const bool is_exact = timed.exact_bytes > 0 && !saves_bytes(timed.exact_bytes, timed.sent_bytes);
-  if (is_exact && measure.exact_s.size() < kRememberedSteps) measure.exact_s.push_back(seconds);
+  if (is_exact && measure.exact.size() < kRememberedSteps) measure.exact.push_back(timed);
 }
 
-/// Divides the time by which the latest steps are shorter than exact ones by the bytes that they save.
+/// Divides the time by which the latest steps are shorter than exact ones by the difference of their bytes.
+/// An exact step may also have sent probes.
 std::optional<double> RunTraffic::s_per_byte_by(const Measure& measure) const {
-  std::vector<double> reduced_s, saved_bytes;
+  std::vector<double> reduced_s, reduced_bytes;
   for (const Step& each : latest_) {
     const std::optional<double>& seconds = each.*measure.time;
     if (!seconds || !saves_bytes(each.exact_bytes, each.sent_bytes)) continue;
     reduced_s.push_back(*seconds);
-    saved_bytes.push_back(each.exact_bytes - each.sent_bytes);
+    reduced_bytes.push_back(each.sent_bytes);
   }
-  if (measure.exact_s.empty() || reduced_s.empty()) return std::nullopt;
-  // The shortest steps are those that save most.
-  std::ranges::sort(saved_bytes, std::ranges::greater());
-  return (lower_quartile(measure.exact_s) - lower_quartile(reduced_s)) /
-         saved_bytes.at(saved_bytes.size() / 4);
+  if (reduced_s.empty()) return std::nullopt;
+  const double typical_s = lower_quartile(reduced_s), typical_bytes = lower_quartile(reduced_bytes);
+  std::vector<double> ratios;
+  for (const Step& each : measure.exact)
+    if (saves_bytes(each.sent_bytes, typical_bytes))
+      ratios.push_back(((each.*measure.time).value_or(0) - typical_s) / (each.sent_bytes - typical_bytes));
+  return ratios.empty() ? std::nullopt : std::optional(lower_quartile(ratios));
 }
 
 /// Both measures overstate the gain, so it takes the smaller. The exact steps are early ones, whose

@@ -53,10 +53,10 @@ class RunTraffic {
     double exact_bytes = 0, sent_bytes = 0;
     std::optional<double> seconds = {}, wait_s = {};
   };
-  /// One of the two times of a step, and its values in the first steps that have saved nothing.
+  /// One of the two times of a step, and the first steps with that time that have saved nothing.
   struct Measure {
     std::optional<double> Step::*time;
-    std::vector<double> exact_s = {};
+    std::vector<Step> exact = {};
   };
 
   // The caller of these holds the mutex.

@@ -4,6 +4,7 @@
 #include <set>
 
 #include "comm/bench/bench_allreduce.h"
+#include "comm/bench/bench_call.h"
 #include "tests/cli/program_test.h"
 
 namespace lockstep::cli::bench_test {
@@ -225,6 +226,38 @@ TEST_F(Bench, what_cannot_end_well_is_refused_before_it_is_measured) {
   expect_refused(shell("$L bench allreduce --max 8 --schedule auto"), 2, {"'auto' cannot be benchmarked"});
   expect_refused(shell("$L bench allreduce --max 8 --compress int8:foo=1"), 2,
                  {"'int8:foo=1': unknown key 'foo'"});
+}
+
+TEST_F(Bench, other_collectives_are_checked_and_have_the_bus_bandwidths_of_nccl_tests) {
+  const std::map<std::string, double> factors{
+      {"allgather", 2.0 / 3}, {"reducescatter", 2.0 / 3}, {"broadcast", 1}, {"alltoall", 2.0 / 3}};
+  for (const auto& [name, factor] : factors) {
+    run("$MPI -n 3 $L bench " + name +
+        " --minbytes 4 --maxbytes 2000 -i 997 -g 1 -t 1 -r 2 -o sum -d float " +
+        "--iters 1 -w 0 --device cpu --beside --json " + file("b.json"));
+    const Json rows = json_of(file("b.json")).at("rows");
+    ASSERT_EQ(rows.size(), 3U * 3U) << "Lockstep, MPI and a copy at three sizes";
+    for (const Json& row : rows) {
+      EXPECT_EQ(row.at("wrong"), 0) << name << row.dump();
+      EXPECT_NEAR(row.at("busbw_gb_s").get<double>() / row.at("algbw_gb_s").get<double>(), factor, 1e-9);
+    }
+    EXPECT_EQ(rows.back().at("count"), name == "broadcast" ? 499 : 166);
+  }
+  expect_refused(shell("$L bench broadcast -r 1"), 2, {"root 1", "0 to 0"});
+  expect_refused(shell("$L bench allgather -g 8"), 2, {"-g", "--ranks gpu"});
+  expect_refused(shell("$L bench reducescatter -o max"), 2, {"sum"});
+}
+
+TEST(BenchedCall, finds_the_elements_of_a_collective_that_has_not_run) {
+  using enum comm::BenchedCall::Kind;
+  const comm::Pattern pattern(1, 3, Dtype::f32);
+  for (const auto kind : {all_reduce, all_gather, reduce_scatter, broadcast, all_to_all}) {
+    const comm::SizedCall call({.kind = kind}, 1, 3, 30);
+    std::vector<float> values(static_cast<std::size_t>(call.array_elements()));
+    const FlatSpan data{values.data(), call.array_elements(), Dtype::f32, Device{}};
+    pattern.fill(data);
+    EXPECT_GE(call.count_wrong(pattern, data, false), 10) << comm::name_of(kind);
+  }
 }
 
 }  // namespace

@@ -270,5 +270,21 @@ TEST_F(ScaleCommand, stops_when_asked_and_keeps_what_it_has) {
   EXPECT_GE(launches(), 1U);
 }
 
+TEST_F(ScaleCommand, simulated_computation_and_link_give_times_that_follow_from_arithmetic) {
+  const std::string said =
+      run(scale("--ranks 1,2 --repeat 1 --set debug.step_ms=2 --set debug.link=1Gbit,50us --set "
+                "allreduce.name=ring --set sync.period=2 --sweep sync.name=bulk,local_sgd"));
+  EXPECT_PRED2(holds, said, "All times are simulated");
+  const Json study = json_of(file("study/scaling.json"));
+  for (const Json& point : study.at("points")) {
+    const Json& launch = point.at("launches").at(0);
+    const double link_ms = launch.value("link_ms", 0.0);
+    EXPECT_EQ(link_ms > 0, point.at("ranks") == 2);
+    EXPECT_NEAR(launch.at("step_ms").get<double>(), 2 + link_ms, 0.02 * (2 + link_ms)) << point.dump();
+    EXPECT_NEAR(launch.at("phases_ms").at("other").get<double>(), 2, 1e-6);
+  }
+  EXPECT_PRED2(holds, text_of(file("study/breakdown.svg")), "simulated computation");
+}
+
 }  // namespace
 }  // namespace lockstep::cli::scale_test

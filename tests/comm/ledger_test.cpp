@@ -223,6 +223,14 @@ TEST(RunTraffic, slow_computation_in_the_exact_steps_is_no_gain_if_the_waits_are
   }
 }
 
+TEST(RunTraffic, the_probes_in_an_exact_step_are_a_cost_and_no_gain) {
+  TimedRun run;
+  run.make_steps(2, 1000);
+  run.make_steps(1, 1800);
+  run.make_steps(100, 250);
+  EXPECT_NEAR(run.totals().saved_s.value_or(0), 75 - 0.8, 1e-6);
+}
+
 TEST(RunTraffic, the_steady_steps_have_one_level) {
   TimedRun run;
   run.make_steps(90, 250);

@@ -73,11 +73,21 @@ class Scripts:
         (package / "engine.py").write_text(textwrap.dedent(text))
 
     def run(self, *arguments, **options):
-        """`arguments` are options of the command, and then the script, if it is not train.py."""
+        """`arguments` are options of the command, and then the script, if it is not train.py.
+        `log` has the output. Under `auto`, `terminal` has that, and `log` the ranks' whole logs."""
+        earlier = self._rank_logs()
         named = any(str(each).endswith(".py") or each == "-m" for each in arguments)
         command = [PROGRAM, "run", "--python", self.python, "--run-dir", "run", *arguments]
         self.log = launch(command + ([] if named else ["train.py"]), self.path, **options)
+        self.terminal = self.log
+        if "; the details are in " in self.terminal:
+            logs = self._rank_logs().items()
+            self.log = "".join(text[len(earlier.get(path, "")) :] for path, text in logs)
         return self.log
+
+    def _rank_logs(self):
+        paths = sorted(filter(Path.is_file, self.path.glob("run/rank-*.log")))
+        return {each: each.read_text(errors="replace") for each in paths}
 
     def torchrun(self, *arguments, ranks, env=None):
         options = [

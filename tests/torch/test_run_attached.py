@@ -96,8 +96,9 @@ def test_torchrun_compresses_and_ends_with_a_receipt(scripts, lockstep):
     assert totals["steady_share"] < totals["sent_bytes"] / totals["exact_bytes"] < 0.7
     receipt = [each for each in log.splitlines() if each.startswith("lockstep: ")][-3:]
     share = f"{100 * totals['sent_bytes'] / totals['exact_bytes']:.3g}"
-    assert f"({share} %)" in receipt[0] and "found no harm" in receipt[1]
-    assert receipt[2] == "lockstep: the results are in runs/train-1" and "warning" not in log
+    assert f"({share} %)" in receipt[0] and "in the last 6 steps, int8 sends" in receipt[1]
+    assert receipt[2].endswith("found no harm; the results are in runs/train-1")
+    assert "warning" not in log
     assert share in lockstep("report", "runs/train-1")
 
 

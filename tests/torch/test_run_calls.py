@@ -227,7 +227,7 @@ def test_ledger_and_remedy_name_the_buffers_until_they_are_not_sent(scripts):
     entries, counted = ledger(scripts), scripts.read("summary.json")["wire_bytes_per_step"]
     assert entries["buffers"]["sent"] == 4 * 512 * 64
     assert sum(each["sent"] for each in entries.values()) == pytest.approx(counted, rel=0.03)
-    assert "Remedy: a step sends buffers 131 kB" in scripts.log and "lossless=auto" in scripts.log
+    assert "a step sends DDP's buffers 131 kB" in scripts.log and "lossless=auto" in scripts.log
     scripts.run(link, "--set=collectives.lossless=true", ranks=2)
     assert "buffers" not in scripts.log and 25 < shares(scripts)[-1] < 30
 

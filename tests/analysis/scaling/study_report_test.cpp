@@ -351,5 +351,22 @@ TEST(Placement, counts_hosts_machines_and_the_cores_that_threads_could_use) {
             "login,g[08-10,12],n[9-10],x1");
 }
 
+TEST(StudyReport, many_variants_leave_the_winner_in_the_terminal_and_four_figures_on_the_open_page) {
+  Wanted wanted{.ranks = {1, 2}, .modes = {Mode::strong, Mode::weak}, .batch = 64};
+  for (char name = 'a'; name <= 'i'; ++name)
+    wanted.settings.push_back({std::string("allreduce.name=way_") + name});
+  Study study = plan_study(wanted);
+  measure_made(study, 3, [](const Point& point, int) {
+    return even(100, holds(settings_text(point.settings), "way_i") ? 1 : 50);
+  });
+  const Table summary = study_report(study).summary;
+  EXPECT_EQ(summary.rows.size(), 12U);
+  EXPECT_EQ(std::ranges::count(summary.rows, "way_i", [](const auto& row) { return row.at(1); }), 2);
+  const std::string page = file_of(study, "report.html"), open = page.substr(0, page.find("<details>"));
+  for (const char* figure : {"Efficiency", "Step time breakdown"}) EXPECT_PRED2(holds, open, figure);
+  EXPECT_FALSE(holds(open, "<table") || holds(open, "Speed-up\""));
+  EXPECT_PRED2(holds, page, "<table");
+}
+
 }  // namespace
 }  // namespace lockstep::scaling::study_report_test

@@ -8,6 +8,7 @@
 #include <string>
 
 #include "comm/allreduce/double_tree.h"
+#include "comm/forecast/virtual_time.h"
 #include "core/error.h"
 #include "tests/comm/bits.h"
 
@@ -107,16 +108,23 @@ TEST(DoubleTree, segments_follow_one_another_through_the_tree) {
   EXPECT_THROW(static_cast<void>(Options::of(row.settings, {{"segment", "-1"}})), Error);
 }
 
-TEST(DoubleTree, has_eight_segments_for_each_level_unless_they_are_short_or_long) {
-  const auto segments = [tree = schedule_named("double_tree")](int ranks, std::int64_t count) {
-    return tree->stated_cost(0, ranks, count).rounds - 2 * tree_depth(ranks) + 1;
-  };
-  constexpr std::int64_t kMi = 1 << 20;
-  EXPECT_EQ(segments(2, 4 * kMi), 8);
-  EXPECT_EQ(segments(16, 4 * kMi), 32);
-  EXPECT_EQ(segments(16, 4 * kMi + 1), 32);
-  EXPECT_EQ(segments(16, kMi), 16) << "of 32768 elements";
-  EXPECT_EQ(segments(2, 1024 * kMi), 128) << "of 4 Mi elements";
+TEST(DoubleTree, default_segments_are_near_the_best_on_any_link) {
+  const auto usual = schedule_named("double_tree");
+  for (const char* link : {"100Mbit,50us", "10Gbit,20us", "100Gbit,2us", "1Gbit,5ms"})
+    for (const int ranks : {2, 3, 4, 16, 33})
+      for (std::int64_t count = 16 << 10; count <= 16 << 20; count *= 4) {
+        const Line line = parse_link(link);
+        const Topology topology = Topology::in_blocks(ranks, 1);
+        const VirtualNetwork network{
+            .topology = topology.with_latency_bytes(line.latency_s / line.s_per_byte),
+            .inside = line,
+            .across = line};
+        double best_s = HUGE_VAL;
+        for (std::int64_t segment = count / 1024; segment < count; segment *= 2)
+          best_s = std::min(best_s, sum_s(*schedule_called("double_tree:segment=" + std::to_string(segment)),
+                                          network, count));
+        EXPECT_LE(sum_s(*usual, network, count), 1.1 * best_s) << link << " " << ranks << " " << count;
+      }
 }
 
 TEST(DoubleTree, parents_and_children_agree_at_1_to_512_ranks) {
