@@ -11,8 +11,8 @@ import tokenizers
 import torch
 import transformers
 
-VOCABULARY, SAMPLES = 2048, 2000
-PROMPT_LETTERS, ANSWER_LETTERS = 40, 120
+VOCABULARY, SAMPLES = 1024, 2000
+PROMPT_LETTERS, ANSWER_LETTERS = 30, 70
 TEMPLATE = (
     "{% for each in messages %}{{ each.role }}: {{ each.content }}</s>{% endfor %}"
     "{% if add_generation_prompt %}assistant: {% endif %}"
@@ -32,9 +32,9 @@ def write_model(text: str, directory: Path) -> None:
     tokenizer.save_pretrained(directory)
     config = transformers.LlamaConfig(
         vocab_size=VOCABULARY,
-        hidden_size=256,
-        intermediate_size=768,
-        num_hidden_layers=4,
+        hidden_size=128,
+        intermediate_size=384,
+        num_hidden_layers=2,
         num_attention_heads=4,
         bos_token_id=0,
         eos_token_id=1,

@@ -5,6 +5,7 @@ Each trainer runs one of its own recipes with a tiny model, by its own command, 
 hosts of CPUs: without a limit to find the link with the ratio R, and then on that link without and
 with LOCKSTEP=auto. ENVIRONMENTS has a virtual environment for each trainer, named like its package,
 with DeepSpeed and Lockstep. Those of LlamaFactory and Axolotl have their repository in `source`.
+TRL uses the DeepSpeed config of LlamaFactory.
 """
 
 from __future__ import annotations
@@ -20,16 +21,17 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+import yaml
 from launchers import HERE, SLOW_LINK
 
 # The trainers get no GPU, no network beyond the link, and one thread.
 VARIABLES = (
     "DS_ACCELERATOR=cpu OMP_NUM_THREADS=1 GLOO_SOCKET_IFNAME=eth0 HF_HUB_OFFLINE=1 "
-    "AXOLOTL_DO_NOT_TRACK=1 PYTHONUNBUFFERED=1 "
+    f"AXOLOTL_DO_NOT_TRACK=1 PYTHONUNBUFFERED=1 PYTHONPATH={HERE}/cpu_deepspeed "
     "NNODES=2 NPROC_PER_NODE=1 MASTER_ADDR=n1 MASTER_PORT=29500"
 )
 TORCHRUN = "--nnodes 2 --nproc_per_node 1 --node_rank $NODE_RANK --master_addr n1"
-SHORT_RUNS = 4, 16  # their difference gives the time and the bytes of a step
+SHORT_RUNS = 4, 24  # their difference gives the time and the bytes of a step
 
 
 def llamafactory(home: Path, inputs: Path, steps: int) -> str:
@@ -54,18 +56,34 @@ def swift(_: Path, inputs: Path, steps: int) -> str:
 
 
 def axolotl(home: Path, inputs: Path, steps: int) -> str:
-    return (
-        f"axolotl train {inputs}/axolotl.yaml --max-steps {steps} "
-        f"--deepspeed {home}/source/deepspeed_configs/zero3_bf16.json "
-        f"--launcher torchrun -- {TORCHRUN}"
+    """The recipe is examples/llama-3/fft-8b.yaml, without what needs a GPU."""
+    recipe = yaml.safe_load((home / "source/examples/llama-3/fft-8b.yaml").read_text())
+    for key in "special_tokens", "evals_per_epoch", "saves_per_epoch", "flash_attention":
+        recipe.pop(key, None)
+    recipe.update(
+        base_model=f"{inputs}/model",
+        datasets=[{"path": f"{inputs}/data/alpaca.json", "type": "alpaca"}],
+        deepspeed=f"{home}/source/deepspeed_configs/zero3_bf16.json",
+        max_steps=steps,
+        val_set_size=0,
+        sequence_len=256,
+        sample_packing=False,
+        gradient_accumulation_steps=2,
+        gradient_checkpointing=False,
+        optimizer="adamw_torch",
+        bf16=True,
+        dataset_num_proc=1,
     )
+    (path := inputs / f"axolotl-{steps}.yaml").write_text(yaml.safe_dump(recipe))
+    return f"ACCELERATE_USE_CPU=true axolotl train {path} --launcher torchrun -- {TORCHRUN}"
 
 
 def trl(home: Path, inputs: Path, steps: int) -> str:
+    config = home.parent / "llamafactory/source/examples/deepspeed/ds_z3_config.json"
     return (
         f"trl sft {TORCHRUN} --model_name_or_path {inputs}/model --dataset_name {inputs}/data/text "
-        f"--deepspeed {home}/zero3.json --max_steps {steps} --per_device_train_batch_size 2 "
-        "--use_cpu --bf16 --output_dir out --report_to none"
+        f"--deepspeed {config} --max_steps {steps} --per_device_train_batch_size 2 "
+        "--use_cpu true --bf16 true --output_dir out --report_to none"
     )
 
 
@@ -92,7 +110,7 @@ def measure(args: argparse.Namespace, name: str, mbit: float, steps: int, settin
     directory.mkdir(exist_ok=True)
     home = args.environments / name
     training = TRAINERS[name](home, args.output / "inputs", steps)
-    start = f"export PATH={home}/bin:$PATH {VARIABLES} NODE_RANK={{}}; "
+    start = f"cd {directory}; export PATH={home}/bin:$PATH {VARIABLES} NODE_RANK={{}}; "
     first, second = (start.format(node) + f"LOCKSTEP={setting} {training}" for node in range(2))
     first += " && grep eth0: /proc/net/dev"
     both = f"on n2 {shlex.quote(second)} & on n1 {shlex.quote(first)} && wait $!"
@@ -130,9 +148,7 @@ def main() -> None:
     args = parser.parse_args()
     if not (inputs := args.output / "inputs").exists():
         subprocess.run([sys.executable, HERE / "tiny_chat_model.py", args.text, inputs], check=True)
-    print(
-        "| Trainer | Mbit/s | Seconds: without | with | Speed-up | Bytes (%) | Loss: without | with |"
-    )
+    print("| Trainer | Mbit/s | Time (s): off | auto | Speed-up | Bytes (%) | Loss: off | auto |")
     for name in args.trainers.split(","):
         mbit = link_mbit(args, name)
         plain, auto = (measure(args, name, mbit, args.steps, each) for each in ("off", "auto"))

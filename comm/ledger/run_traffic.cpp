@@ -19,10 +19,10 @@ bool saves_bytes(double exact_bytes, double sent_bytes) {
   return sent_bytes < (1 - kNegligibleTraffic) * exact_bytes;
 }
 
-/// Evaluations, saves and probes only lengthen a step, so this is more typical than the median of a few.
-double lower_quartile(std::vector<double> values) {
+/// Returns the value that a `share` of the values do not exceed. Evaluations and saves do not change it.
+double quantile_of(std::vector<double> values, double share) {
   std::ranges::sort(values);
-  return values.at(values.size() / 4);
+  return values.at(static_cast<std::size_t>(share * static_cast<double>(values.size() - 1)));
 }
 
 std::string saved_time_text(double seconds) {
@@ -98,12 +98,13 @@ std::optional<double> RunTraffic::s_per_byte_by(const Measure& measure) const {
     reduced_bytes.push_back(each.sent_bytes);
   }
   if (reduced_s.empty()) return std::nullopt;
-  const double typical_s = lower_quartile(reduced_s), typical_bytes = lower_quartile(reduced_bytes);
+  const double typical_s = quantile_of(reduced_s, 0.5), typical_bytes = quantile_of(reduced_bytes, 0.5);
   std::vector<double> ratios;
   for (const Step& each : measure.exact)
     if (saves_bytes(each.sent_bytes, typical_bytes))
       ratios.push_back(((each.*measure.time).value_or(0) - typical_s) / (each.sent_bytes - typical_bytes));
-  return ratios.empty() ? std::nullopt : std::optional(lower_quartile(ratios));
+  // The exact steps are few, and the start of the run lengthens some of them.
+  return ratios.empty() ? std::nullopt : std::optional(quantile_of(ratios, 0.25));
 }
 
 /// Both measures overstate the gain, so it takes the smaller. The exact steps are early ones, whose
