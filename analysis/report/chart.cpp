@@ -269,8 +269,8 @@ std::string svg_panels(const std::string& title, std::vector<std::string> charts
                            chart.substr(body, chart.rfind("</svg>") - body));
   }
   return fmt::format(
-      "<svg viewBox=\"0 0 {:g} {:g}\" class=\"panels\" role=\"img\" aria-label=\"{}\">{}</svg>\n",
-      kWidth * static_cast<double>(columns), bottom, html_text(title), drawing);
+      "<svg viewBox=\"0 0 {:g} {:g}\" class=\"panels{}\" role=\"img\" aria-label=\"{}\">{}</svg>\n",
+      kWidth * static_cast<double>(columns), bottom, columns == 2 ? " pair" : "", html_text(title), drawing);
 }
 
 std::string svg_file(const std::string& element) {

@@ -12,7 +12,8 @@ body{font:16px/1.5 system-ui,sans-serif;color:#111;background:#fff;max-width:66r
 h1{font-size:1.5rem;margin:.2rem 0}h2{font-size:1.15rem;margin:1.6rem 0 .4rem}
 ul{padding-left:1.2rem}li{margin:.3rem 0;overflow-wrap:anywhere}
 .figures{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,26rem),1fr));gap:1rem}
-figure{margin:0;break-inside:avoid}figure:has(.panels){grid-column:1/-1}figcaption{font-size:.85rem;color:#333}
+figure{margin:0;break-inside:avoid}figure:has(.panels:not(.pair)){grid-column:1/-1}svg.pair{font-size:15px}svg.pair .title{font-size:16px}
+body:has(.pair){max-width:76rem}figcaption{font-size:.85rem;color:#333}
 svg{width:100%;height:auto;font:12px system-ui,sans-serif}svg text{fill:#111}svg .title{font-size:14px;font-weight:600}
 svg .grid{stroke:#ddd}
 .table{overflow-x:auto;margin:0 0 .8rem}table{border-collapse:collapse;font-size:.88rem;width:100%}

@@ -30,6 +30,14 @@ Parts mean(std::span<const Launch> launches, Parts Launch::*in,
   return all;
 }
 
+bool is_simulated(const Point& point) { return std::ranges::all_of(point.launches, &Launch::is_simulated); }
+
+/// Simulated time repeats exactly, so one launch leaves no uncertainty.
+Estimate exact_if(bool is_exact, const Estimate& estimate) {
+  return is_exact && std::isnan(estimate.low) ? Estimate{estimate.value, estimate.value, estimate.value}
+                                              : estimate;
+}
+
 double work_of(const Launch& launch) { return launch.traced_ms - launch.waits.all(); }
 
 /// The compute time that the samples of a rank of `point` took at the reference: in the same round, or else
@@ -109,7 +117,7 @@ Row row_of(const Study& study, const Curve& curve, const Point& reference, const
   row.apart = point.ranks > 1 && row.sync.rule != "bulk";
   row.lossy = row.apart || (point.ranks > 1 && row.sync.compressor != "none");
   row.ratio = static_cast<double>(point.ranks) / reference.ranks;
-  row.step_ms = report::geometric_mean(steps);
+  row.step_ms = exact_if(is_simulated(point), report::geometric_mean(steps));
   row.p95_ms = mean(point.launches, &Launch::p95_ms);
   row.mean_ms = mean(point.launches, &Launch::mean_ms);
   row.samples_per_s =
@@ -229,7 +237,7 @@ Estimate speedup_over(const Point& reference, const Point& point) {
     all.push_back(before->step_ms / launch.step_ms * static_cast<double>(point.batch) /
                   static_cast<double>(reference.batch));
   }
-  return report::geometric_mean(all);
+  return exact_if(is_simulated(reference) && is_simulated(point), report::geometric_mean(all));
 }
 
 TrainingTime training_time(const Study& study, const Point& measured, std::int64_t batch, double step_ms) {

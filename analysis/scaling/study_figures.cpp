@@ -379,7 +379,7 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
            "Throughput relative to the reference, on logarithmic axes. Error bars are 95 % confidence "
            "intervals; points without one have fewer than three launches."},
           {"efficiency.svg", is_empty ? "" : size_chart(efficiency, speedups, ranks_per_node, 1, 0),
-           "Speed-up divided by the ideal speed-up."},
+           "Efficiency: the speed-up divided by the ideal speed-up."},
           {"breakdown.svg", breakdown_chart(rows, note),
            "Bars are labelled ranks x samples per rank. Each has the step time of the table, divided in the "
            "proportions of the traces. The waits of a rule are those of rank 0 in the timed steps."},
@@ -392,7 +392,7 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
            "The line is an exchange of one message between two ranks, without training."},
           {"forecast.svg",
            study.outlook.points.empty() ? "" : size_chart(forecast, forecasts, ranks_per_node, 1, 1),
-           "Dashed lines are not measured."},
+           "Forecast speed-up. Dashed lines are not measured."},
           curves,
           bytes};
 }

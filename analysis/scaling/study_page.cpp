@@ -76,11 +76,11 @@ std::string study_page(const Study& study, const StudyReport& report) {
   // The page has the disclosures once, so its figures do not repeat them.
   std::vector<StudyFigure> figures = study_figures(study, rows, "");
   std::string body = report::html_list(report.headline);
-  if (!report.disclosures.empty())
-    body += "<p class=\"caveat\">" + report::html_text(report.disclosures) + "</p>\n";
   // The table of a choice is its answer.
   if (study.chooses) body += tables_html(report.tables);
   body += figures_html(take_main_figures(figures, rows));
+  if (!report.disclosures.empty())
+    body += "<p class=\"caveat\">" + report::html_text(report.disclosures) + "</p>\n";
   if (!study.chooses) body += folded("Tables", tables_html(report.tables));
   body += folded("Details and caveats", report::html_list(report.details));
   body += folded("More figures", figures_html(figures));

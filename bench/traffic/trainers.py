@@ -56,22 +56,24 @@ def swift(_: Path, inputs: Path, steps: int) -> str:
 
 
 def axolotl(home: Path, inputs: Path, steps: int) -> str:
-    """The recipe is examples/llama-3/fft-8b.yaml, without what needs a GPU."""
+    """The recipe is examples/llama-3/fft-8b.yaml, without what needs a GPU, such as bf16."""
     recipe = yaml.safe_load((home / "source/examples/llama-3/fft-8b.yaml").read_text())
-    for key in "special_tokens", "evals_per_epoch", "saves_per_epoch", "flash_attention":
+    for key in "special_tokens", "evals_per_epoch", "saves_per_epoch":
         recipe.pop(key, None)
     recipe.update(
         base_model=f"{inputs}/model",
         datasets=[{"path": f"{inputs}/data/alpaca.json", "type": "alpaca"}],
-        deepspeed=f"{home}/source/deepspeed_configs/zero3_bf16.json",
+        deepspeed=f"{home}/source/deepspeed_configs/zero3.json",
         max_steps=steps,
         val_set_size=0,
         sequence_len=256,
         sample_packing=False,
+        micro_batch_size=8,
         gradient_accumulation_steps=2,
         gradient_checkpointing=False,
         optimizer="adamw_torch",
-        bf16=True,
+        attn_implementation="sdpa",
+        bf16=False,
         dataset_num_proc=1,
     )
     (path := inputs / f"axolotl-{steps}.yaml").write_text(yaml.safe_dump(recipe))

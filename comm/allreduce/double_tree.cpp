@@ -86,18 +86,18 @@ class DoubleTree final : public Schedule {
   }
 
   /// Returns the length s of a segment, in both trees. Let L be the elements that take as long as the
-  /// latency. The n / 2s segments of a tree cost L each, and each of the 2(D - 1) rounds that fill or drain
-  /// the pipeline wastes the time of about two segments. The sum nL / 2s + 4s(D - 1) is least at s^2 = nL /
-  /// 8(D - 1).
+  /// latency. Each of a tree's n / 2s segments costs L, and filling and draining the pipeline wastes a few
+  /// segments per level. So the best s^2 is proportional to nL / D. The constants minimise the largest loss
+  /// against the best length in comm/forecast/virtual_time.h, on 3 to 33 ranks.
   [[nodiscard]] std::int64_t length_of(const Topology& topology, std::int64_t count) const {
     if (segment_ > 0) return segment_;
     const int depth = tree_depth(topology.ranks());
     if (depth <= 1) return kLongest;  // two ranks have no pipeline
     const double latency = topology.latency_bytes() / sizeof(float);
-    const double best = std::sqrt(static_cast<double>(count) * latency / (8.0 * (depth - 1)));
-    const std::int64_t shortest = pieces(longer_half(count), kMostSegmentsPerLevel * depth);
-    const double length = std::min(std::max(best, static_cast<double>(shortest)), double{kLongest});
-    return std::max<std::int64_t>(std::llround(length), 1);
+    const double best = std::sqrt(static_cast<double>(count) * latency / (3 * (depth - 1.5)));
+    const double segments = std::clamp(static_cast<double>(longer_half(count)) / std::max(best, 1.0), 1.0,
+                                       static_cast<double>(kMostSegmentsPerLevel * depth));
+    return std::clamp<std::int64_t>(pieces(longer_half(count), std::llround(segments)), 1, kLongest);
   }
   static std::int64_t longer_half(std::int64_t count) { return count - count / 2; }
 

@@ -70,8 +70,8 @@ std::string bench_table(const World& world, const std::vector<AllreduceRow>& row
 }
 
 std::string bench_json(const World& world, const std::vector<AllreduceRow>& rows) {
-  nlohmann::ordered_json out{{"collective", name_of(call_of(rows).kind)},
-                             {"ranks", world.size()},
+  nlohmann::ordered_json out{{"ranks", world.size()},
+                             {"collective", name_of(call_of(rows).kind)},
                              {"world", world.description()},
                              {"host", world.host()},
                              {"rows", nlohmann::ordered_json::array()}};

@@ -6,9 +6,6 @@ from scripted import DDP_SCRIPT
 from test_run_attached import start_ranks
 from test_run_sharding import FSDP
 
-from lockstep._run.output import Output
-from lockstep._run.timing.verdict_lines import VerdictLines, VerdictPrinter
-
 pytestmark = pytest.mark.skipif(torch.__version__ < "2.9", reason="cannot trace gradients")
 SLOW_LINK = "--set=debug.link=2Mbit,50us"
 
@@ -59,21 +56,25 @@ def test_attached_ranks_get_advice_for_the_variable(scripts):
 
 
 @pytest.mark.parametrize("is_brief", [False, True])
-def test_remedy_is_given_once_and_a_fault_is_never_hidden(tmp_path, capfd, is_brief):
-    def verdict(cause):
-        finding = f"{cause}: {'long ' * 40}"
-        return VerdictLines(
-            cause, 0.5, "", "first; second", finding, f"{finding}Remedy: first; second"
-        )
+def test_remedy_is_given_once_and_a_fault_is_never_hidden(scripts, is_brief):
+    scripts.write(
+        f"is_brief = {is_brief}",
+        """
+        import os
+        from lockstep._run.output import Output
+        from lockstep._run.timing.verdict_lines import VerdictLines, VerdictPrinter
 
-    with (tmp_path / "log").open("w") as log:
-        output = Output(log.fileno(), is_brief)
+        output = Output(os.open("log", os.O_WRONLY | os.O_CREAT), is_brief)
         printer = VerdictPrinter(output)
         output.remark("selection", "a selection", "a selection")
         for cause in "communication", "data", "communication", "data":
-            printer.print(verdict(cause), is_final=False)
+            finding, remedy = f"{cause}: {'long ' * 40}", "first; second"
+            verdict = VerdictLines(cause, 0.5, "", remedy, finding, f"{finding}Remedy: {remedy}")
+            printer.print(verdict, is_final=False)
         output.detail("warning: it is shown")
-    terminal, whole = capfd.readouterr().err, (tmp_path / "log").read_text()
+        """,
+    )
+    terminal, whole = scripts.mpirun(1), (scripts.path / "log").read_text()
     assert terminal.count("Remedy: first") == whole.count("Remedy: first; second") == 2
     assert "verdict: data" in terminal and "it is shown" in terminal
     assert len(own_lines(terminal)) == (4 if is_brief else 6) and len(own_lines(whole)) == 6
