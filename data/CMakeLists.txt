@@ -149,12 +149,14 @@ lockstep_library(
       loader/missing.cpp
       loader/move_boxes.cpp
       loader/sample_views.cpp
+      loader/shard_kinds.cpp
       loader/transform.cpp
       schema/boxes/box_format.cpp
       schema/check_labels.cpp
       schema/class_labels.cpp
       schema/converted_rows.cpp
       schema/files/fingerprint.cpp
+      schema/joined_tables.cpp
       schema/hdf5_dataset.cpp
       schema/layout.cpp
       schema/boxes/read_boxes.cpp

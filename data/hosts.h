@@ -5,6 +5,8 @@
 #include <string>
 #include <vector>
 
+#include "data/sampler.h"
+
 namespace lockstep::data {
 
 struct Hosts {
@@ -15,6 +17,8 @@ struct Hosts {
 
   /// Collective. Throws Fault::data unless all hosts pass the same description of their file `path`.
   void require_same(const std::string& path, const std::string& what, const std::string& hint) const;
+  /// Collective. The portion of this host, which has so many samples.
+  [[nodiscard]] Portion portion(std::int64_t samples) const;
 };
 
 }  // namespace lockstep::data

@@ -29,6 +29,8 @@ struct Portion {
   int index = 0, ranks = 0;  ///< this rank among those of its host; no ranks: the data is not in shards
   std::int64_t first = 0, samples = 0;  ///< within the union
   std::int64_t most = 0;                ///< samples per rank on the host where they are the most
+  std::int64_t least = 0;               ///< and where they are the fewest, rounded down
+  std::int64_t all = 0;                 ///< the samples of the union
 };
 
 /// What becomes of the samples of an epoch that do not fill a step: `drop` them (the next epoch reshuffles),

@@ -18,6 +18,13 @@ const Feature& SourceSpec::at(std::string_view feature) const {
               "use one of: " + names);
 }
 
+void SourceSpec::set_portion(const Portion& own) {
+  portion = own;
+  samples = own.all;
+  tail = Tail::wrap;
+  may_mask = own_batch_varies = true;
+}
+
 std::int64_t DataSource::steps_per_epoch(const Shard& shard, std::int64_t microbatch) const {
   return steps_of(spec().samples, shard.per_step * microbatch, spec().tail);
 }

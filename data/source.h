@@ -52,7 +52,11 @@ struct SourceSpec {
   std::int64_t own_batch = 0;
   bool own_batch_varies = false;  ///< not only in the last step of an epoch
   Portion portion = {};
+  /// With a portion: how the shards differ in kind (data/loader/shard_kinds.h). Empty if they are alike.
+  std::string shards_differ = {};
 
+  /// Makes this the description of data in shards.
+  void set_portion(const Portion& own);
   /// Throws Fault::config, listing the available names, if there is no such feature.
   [[nodiscard]] const Feature& at(std::string_view feature) const;
 };
@@ -103,6 +107,7 @@ struct LoaderOptions {
   std::function<Memory(std::size_t)> allocate = {};
   std::int64_t subset = 0;           ///< see SamplerOptions
   std::int64_t steps_per_epoch = 0;  ///< needed for data in shards
+  bool is_trial = false;             ///< full microbatches of the samples at hand, also for data in shards
 };
 
 /// One split of a dataset, identical on all ranks. Most sources derive from IndexedSource.

@@ -135,9 +135,15 @@ void write_facts(SetWriter& writer, const TableSchema& schema) {
 }
 
 void note_skipped(SetWriter& writer, const TableSurvey& survey) {
-  if (const std::int64_t header = survey.layout.header_row; survey.layout.comments > 0)
-    writer.note(fmt::format("'{}': the leading rows with '#' are not samples; {}", survey.path,
-                            header > 0 ? fmt::format("row {} is the header", header) : "there is no header"));
+  const TableLayout& layout = survey.layout;
+  const bool is_header_marked = layout.header_row > 0 && (layout.header_row <= layout.comments ||
+                                                          layout.later_comments.contains(layout.header_row));
+  const std::int64_t comments =
+      layout.comments + std::ssize(layout.later_comments) - (is_header_marked ? 1 : 0);
+  if (comments > 0)
+    writer.note(fmt::format("'{}': {} row(s) are read as comments; {}", survey.path, comments,
+                            layout.header_row > 0 ? fmt::format("row {} is the header", layout.header_row)
+                                                  : "there is no header"));
   const std::vector<std::int64_t>& rows = survey.summary_rows;
   if (rows.size() == 1)
     writer.note(fmt::format("'{}', row {} holds totals, and is left out; --last-row sample keeps it",

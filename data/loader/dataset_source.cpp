@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "core/text.h"
+#include "data/loader/shard_kinds.h"
 #include "data/loader/store_images.h"
 #include "data/schema/boxes/original_rows.h"
 #include "data/schema/tensor_access.h"
@@ -38,18 +39,12 @@ void DatasetSource::join_hosts(const Hosts& hosts, bool counts) {
                      "targets " + samples_.target.text() + " of the classes " +
                          join_texts(class_names(spec_.features.back()), ", "),
                      "import all samples together, and divide them with --samples-per-file");
-  Portion& own =
-      spec_.portion = {.index = hosts.index, .ranks = hosts.ranks, .samples = counts ? samples_.samples : 0};
-  const std::vector<std::string> samples = hosts.gather(std::to_string(own.samples)),
-                                 ranks = hosts.gather(std::to_string(own.ranks));
-  spec_.samples = 0;
-  for (std::size_t host = 0; host < samples.size(); ++host) {
-    if (host == hosts.own) own.first = spec_.samples;
-    spec_.samples += std::stoll(samples[host]);
-    own.most = std::max(own.most, steps_of(std::stoll(samples[host]), std::stoll(ranks[host]), Tail::wrap));
-  }
-  spec_.tail = Tail::wrap;
-  spec_.may_mask = spec_.own_batch_varies = true;
+  spec_.set_portion(hosts.portion(counts ? samples_.samples : 0));
+}
+
+void DatasetSource::compare_hosts(const Hosts& hosts) {
+  const auto traits = hosts.index == 0 ? traits_of_samples(dataset_, settings_) : std::vector<SampleTraits>();
+  spec_.shards_differ = difference_in_kind(traits, spec_.portion, hosts);
 }
 
 void DatasetSource::keep_images_on(Device device) {

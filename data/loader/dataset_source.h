@@ -18,6 +18,8 @@ class DatasetSource final : public DataSource {
 
   /// Collective. Makes this source the host's portion of all shards. With `counts` false, it has no samples.
   void join_hosts(const Hosts& hosts, bool counts = true);
+  /// Collective, after join_hosts(). Sets SourceSpec::shards_differ.
+  void compare_hosts(const Hosts& hosts);
   /// Copies the images to `device` if they qualify (store_images.h). Later loaders return views of them.
   void keep_images_on(Device device);
   [[nodiscard]] const LoaderSpec& samples() const noexcept { return samples_; }

@@ -43,10 +43,10 @@ SamplerOptions pin_files(const Dataset& dataset, const LoaderSpec& spec, Sampler
 
 Sampler make_sampler(const Dataset& dataset, const Options& settings, const LoaderSpec& spec,
                      const LoaderOptions& options, const SourceSpec& source) {
-  const bool in_shards = source.portion.ranks > 0;
+  const bool in_shards = source.portion.ranks > 0 && !options.is_trial;
   SamplerOptions sampler = sampler_options(in_shards ? source.samples : spec.samples, options);
   sampler.shuffle = settings.boolean("shuffle");
-  sampler.portion = source.portion;
+  if (in_shards) sampler.portion = source.portion;
   sampler.steps = in_shards ? options.steps_per_epoch : 0;
   if (options.train && settings.text("sharding") == "files") sampler = pin_files(dataset, spec, sampler);
   return Sampler(sampler);

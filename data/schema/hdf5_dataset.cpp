@@ -178,7 +178,7 @@ void Hdf5Samples::note(const std::string& sentence) {
 }
 
 void Hdf5Samples::read(std::span<const std::int64_t> indices, SampleBuffers& into) const {
-  hosts_ != nullptr ? read_from_hosts(indices, into) : read_own(indices, into);
+  union_ ? union_->read(indices, into) : read_own(indices, into);
 }
 
 void Hdf5Samples::read_own(std::span<const std::int64_t> indices, SampleBuffers& into) const {
@@ -198,6 +198,7 @@ std::int64_t Hdf5Samples::classes() const {
 }
 
 std::string Hdf5Samples::where(std::int64_t index) const {
+  if (union_) return union_->where(index);
   const FileRange& file = ranges_[file_of(index)];
   if (open_) return fmt::format("'{}'", file.path);
   return fmt::format("'{}', sample {} of split '{}'", file.path, index - file.first, split_);

@@ -8,7 +8,7 @@
 #include <string>
 #include <vector>
 
-#include "data/hosts.h"
+#include "data/schema/host_union.h"
 #include "data/schema/split_tensors.h"
 
 namespace lockstep::data {
@@ -47,7 +47,7 @@ class Hdf5Samples final : public Dataset {
   /// Collective, and so is read() until leave_hosts(). Meanwhile, this is the union of the hosts' samples.
   /// The stored statistics remain those of the first host.
   void join_hosts(const Hosts& hosts);
-  void leave_hosts() { hosts_ = nullptr; }
+  void leave_hosts() { union_.reset(); }
 
   /// Sets inferred metadata, which overrides that of the files.
   void state(const std::string& key, const std::string& text) { found_[key] = text; }
@@ -55,13 +55,11 @@ class Hdf5Samples final : public Dataset {
   /// Adds to notes(), ignoring duplicates and empty strings.
   void note(const std::string& sentence);
 
-  [[nodiscard]] std::int64_t size() const noexcept override {
-    return hosts_ != nullptr ? all_samples_ : size_;
-  }
+  [[nodiscard]] std::int64_t size() const noexcept override { return union_ ? union_->size() : size_; }
   [[nodiscard]] std::int64_t scan_limit() const noexcept override;
   [[nodiscard]] std::span<const TensorSpec> sample() const noexcept override { return tensors_; }
   [[nodiscard]] std::span<const FileRange> files() const noexcept override {
-    return hosts_ != nullptr ? all_files_ : ranges_;
+    return union_ ? union_->files() : ranges_;
   }
   [[nodiscard]] std::span<const std::string> notes() const noexcept override { return notes_; }
   void read(std::span<const std::int64_t> indices, SampleBuffers& into) const override;
@@ -73,7 +71,6 @@ class Hdf5Samples final : public Dataset {
   void add(const SplitPart& part);
   void require_same_tensors(const SplitPart& part) const;
   void read_own(std::span<const std::int64_t> indices, SampleBuffers& into) const;
-  void read_from_hosts(std::span<const std::int64_t> indices, SampleBuffers& into) const;
   void read_files(std::span<const std::int64_t> indices, SampleBuffers& into) const;
   [[nodiscard]] std::size_t file_of(std::int64_t index) const;
   void read_tensor(std::size_t tensor, std::span<const std::int64_t> indices, std::byte* into) const;
@@ -88,10 +85,7 @@ class Hdf5Samples final : public Dataset {
   std::int64_t size_ = 0;
   std::map<std::string, std::string, std::less<>> found_;
   std::vector<std::string> notes_;
-  const Hosts* hosts_ = nullptr;
-  std::vector<FileRange> all_files_;
-  std::vector<std::int64_t> host_starts_;
-  std::int64_t all_samples_ = 0;
+  std::unique_ptr<HostUnion> union_;  ///< between join_hosts() and leave_hosts()
 };
 
 /// The number of classes according to the attribute `classes` or `class_names` of the file `path`; 0 if

@@ -1,5 +1,5 @@
-// Lets the hosts decide normalisation and classes from the union of their shards, with the code that decides
-// them for files on one disk: each host reads its own samples, and all receive them.
+#include "data/schema/host_union.h"
+
 #include <algorithm>
 #include <cstring>
 
@@ -15,6 +15,25 @@
 #include "data/schema/tensor_access.h"
 
 namespace lockstep::data {
+namespace {
+
+constexpr char kValuesMark = '+', kErrorMark = '!';
+
+}  // namespace
+
+Portion Hosts::portion(std::int64_t samples) const {
+  const std::vector<std::string> sizes = gather(std::to_string(samples)),
+                                 counts = gather(std::to_string(ranks));
+  Portion part{.index = index, .ranks = ranks, .samples = samples, .least = samples / ranks};
+  for (std::size_t host = 0; host < sizes.size(); ++host) {
+    const std::int64_t size = std::stoll(sizes[host]), count = std::stoll(counts[host]);
+    if (host == own) part.first = part.all;
+    part.all += size;
+    part.most = std::max(part.most, steps_of(size, count, Tail::wrap));
+    part.least = std::min(part.least, size / count);
+  }
+  return part;
+}
 
 void Hosts::require_same(const std::string& path, const std::string& what, const std::string& hint) const {
   const std::vector<std::string> paths = gather(path), all = gather(what);
@@ -50,37 +69,59 @@ void Hdf5Samples::join_hosts(const Hosts& hosts) {
     state(key, differs && key == "target_mean" ? "" : all.front());
     if (differs && (key == "mean" || key == "deviation")) state(kStatisticsOfAShard, "true");
   }
-  std::vector<std::string> own;
-  for (const FileRange& file : ranges_) own.insert(own.end(), {file.path, std::to_string(file.count)});
-  for (const std::string& packed : hosts.gather(pack_records(own))) {
-    host_starts_.push_back(all_samples_);
-    const std::vector<std::string> items = unpack_records(packed);
-    for (std::size_t i = 0; i < items.size(); i += 2)
-      all_samples_ +=
-          all_files_.emplace_back(FileRange{items[i], all_samples_, std::stoll(items[i + 1])}).count;
-  }
-  hosts_ = &hosts;
+  union_ = std::make_unique<HostUnion>(*this, hosts, std::bind_front(&Hdf5Samples::read_own, this));
 }
 
-void Hdf5Samples::read_from_hosts(std::span<const std::int64_t> indices, SampleBuffers& into) const {
+HostUnion::HostUnion(const Dataset& own, const Hosts& hosts, Reader read_own)
+    : own_(own),
+      hosts_(hosts),
+      read_own_(read_own ? std::move(read_own) : std::bind_front(&Dataset::read, &own)) {
+  std::vector<std::string> ranges;
+  for (const FileRange& file : own.files())
+    ranges.insert(ranges.end(), {file.path, std::to_string(file.count)});
+  for (const std::string& packed : hosts.gather(pack_records(ranges))) {
+    starts_.push_back(size_);
+    const std::vector<std::string> items = unpack_records(packed);
+    for (std::size_t i = 0; i < items.size(); i += 2)
+      size_ += files_.emplace_back(FileRange{items[i], size_, std::stoll(items[i + 1])}).count;
+  }
+}
+
+std::string HostUnion::where(std::int64_t index) const {
+  const FileRange& file = *(std::ranges::upper_bound(files_, index, {}, &FileRange::first) - 1);
+  return fmt::format("'{}', sample {}", file.path, index - file.first);
+}
+
+std::string HostUnion::read_part(std::size_t tensor, std::span<const std::int64_t> indices) const try {
+  std::vector<std::byte> values(indices.size() * sample()[tensor].bytes());
+  SampleBuffers buffers{std::vector<std::byte*>(sample().size())};
+  buffers.tensors[tensor] = values.data();
+  read_own_(indices, buffers);
+  return std::string(1, kValuesMark).append(reinterpret_cast<const char*>(values.data()), values.size());
+} catch (const Error& error) {
+  return pack_records({error.what(), error.hint()}).insert(0, 1, kErrorMark);
+}
+
+void HostUnion::read(std::span<const std::int64_t> indices, SampleBuffers& into) const {
   const auto host_of = [&](std::int64_t index) {
-    return static_cast<std::size_t>(std::ranges::upper_bound(host_starts_, index) - host_starts_.begin()) - 1;
+    return static_cast<std::size_t>(std::ranges::upper_bound(starts_, index) - starts_.begin()) - 1;
   };
   std::vector<std::int64_t> own;
   for (const std::int64_t index : indices)
-    if (host_of(index) == hosts_->own) own.push_back(index - host_starts_[hosts_->own]);
-  for (std::size_t tensor = 0; tensor < tensors_.size(); ++tensor) {
+    if (hosts_.index == 0 && host_of(index) == hosts_.own) own.push_back(index - starts_[hosts_.own]);
+  for (std::size_t tensor = 0; tensor < sample().size(); ++tensor) {
     if (into.tensors.at(tensor) == nullptr) continue;
-    const std::size_t bytes = tensors_[tensor].bytes();
-    std::string values(own.size() * bytes, '\0');
-    SampleBuffers buffers{std::vector<std::byte*>(tensors_.size())};
-    buffers.tensors[tensor] = reinterpret_cast<std::byte*>(values.data());
-    read_own(own, buffers);
-    const std::vector<std::string> all = hosts_->gather(values);
+    const std::vector<std::string> all = hosts_.gather(read_part(tensor, own));
+    for (const std::string_view part : all) {
+      if (part.front() != kErrorMark) continue;
+      const std::vector<std::string> error = unpack_records(part.substr(1));
+      throw Error(Fault::data, error.at(0), error.at(1));
+    }
+    const std::size_t bytes = sample()[tensor].bytes();
     std::vector<std::size_t> taken(all.size());
     for (std::size_t row = 0; row < indices.size(); ++row) {
       const std::size_t host = host_of(indices[row]);
-      std::memcpy(into.tensors[tensor] + row * bytes, &all[host][taken[host]++ * bytes], bytes);
+      std::memcpy(into.tensors[tensor] + row * bytes, &all[host][1 + taken[host]++ * bytes], bytes);
     }
   }
 }

@@ -16,6 +16,7 @@
 #include "data/schema/class_labels.h"
 #include "data/schema/files/several_parts.h"
 #include "data/schema/hdf5_samples.h"
+#include "data/schema/joined_tables.h"
 #include "data/schema/layout.h"
 #include "data/schema/open_samples.h"
 #include "data/schema/read_inputs.h"
@@ -282,6 +283,7 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
                          : open_parts(paths, split, how.split_key, wanted_by(how), *cache);
   std::vector<std::string> notes{how.note};
   if (!on_demand) join_halves(parts, {settings.text("input"), settings.text("target")}, notes);
+  if (!on_demand && how.import_output.empty()) notes.push_back(join_tables(parts, how.trained, how.hosts));
   check_meaning(parts, how.trained);
   for (SplitPart& part : parts)  // data.classes also replaces an attribute that is no number
     if (settings.integer("classes") > 0 &&

@@ -159,7 +159,7 @@ void require_same_columns(const FileMetadata& file, const FileMetadata& learned)
   if (difference.empty()) return;
   throw Error(Fault::data, difference,
               "for inference, pass the CSV file to `lockstep predict`, which reuses the training encoding; "
-              "to train on several CSV files, import them together");
+              "otherwise import the tables together");
 }
 
 std::string units_mismatch(const std::string& where, const std::string& units, const std::string& learned) {

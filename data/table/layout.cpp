@@ -6,6 +6,7 @@
 #include <map>
 #include <optional>
 #include <set>
+#include <span>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -72,6 +73,7 @@ struct Sight {
   double share = 0;          ///< rows that have as many
   std::size_t named = 0;     ///< the row that holds all wanted names, from 1; 0: none
   std::size_t comments = 0;  ///< see TableLayout
+  std::set<std::int64_t> later_comments = {};
 
   [[nodiscard]] bool has_full_header() const { return named > 0 && rows[named - 1].size() == width; }
   /// Whether all commas of the first row are within numbers, as in "1,5  2,5  a".
@@ -97,15 +99,41 @@ struct Sight {
 /// Sets `sight.named` to the header row that holds all `wanted` names. A comment, or a title in a table with
 /// spaces, can also hold them, so the search continues after such a match.
 void find_named_row(Sight& sight, const std::vector<std::string>& wanted) {
-  for (std::size_t i = 0; i < std::min(sight.rows.size(), sight.comments + kMostAbove); ++i) {
+  const std::size_t marked = sight.later_comments.empty()
+                                 ? sight.comments
+                                 : static_cast<std::size_t>(*sight.later_comments.rbegin());
+  for (std::size_t i = 0; i < std::min(sight.rows.size(), marked + kMostAbove); ++i) {
     const Row& row = sight.rows[i];
-    if (is_blank(row) || (i < sight.comments && row.size() != sight.width)) continue;
+    const bool is_comment =
+        i < sight.comments || sight.later_comments.contains(static_cast<std::int64_t>(i) + 1);
+    if (is_blank(row) || (is_comment && row.size() != sight.width)) continue;
     // "# 3 kind integer" describes a column, and does not name three.
-    const bool is_description = i < sight.comments && sight.delimiter == ' ' && is_value(row.front());
+    const bool is_description = is_comment && sight.delimiter == ' ' && is_value(row.front());
     const bool may_be_header = !is_description && (sight.named == 0 || std::ranges::none_of(row, is_value));
     if (may_be_header && holds_all(row, wanted)) sight.named = i + 1;
     const bool may_be_title = sight.delimiter == ' ' && !sight.has_full_header();
-    if (i >= sight.comments && sight.named > 0 && !may_be_title) return;
+    if (!is_comment && sight.named > 0 && !may_be_title) return;
+  }
+}
+
+/// Separates the comments from the samples among the first `marked` rows, which begin with '#' or '%'.
+void find_comments(Sight& sight, std::size_t marked) {
+  const auto has_value = [](const Row& row) { return !is_blank(row) && std::ranges::any_of(row, is_value); };
+  const bool has_values = std::ranges::any_of(std::span(sight.rows).subspan(marked), has_value);
+  bool has_samples_above = false;
+  for (std::size_t i = 0; i < marked; ++i) {
+    Row& row = sight.rows[i];
+    // A full row that begins like "#id" or "#ff8000" is an ordinary one.
+    const bool is_ordinary =
+        row.size() == sight.width && row.front().size() > 1 && row.front()[1] != '#' && row.front()[1] != ' ';
+    if (is_ordinary)
+      has_samples_above = has_samples_above || has_value(row) || !has_values;
+    else if (!is_blank(row) && has_samples_above)
+      sight.later_comments.insert(static_cast<std::int64_t>(i) + 1);
+    else if (!is_blank(row))
+      sight.comments = i + 1;
+    const bool has_extra_cell = sight.delimiter == ' ' && row.size() > sight.width;  // the mark in "# x y"
+    if (has_extra_cell && (row.front().ends_with('#') || row.front() == "%")) row.erase(row.begin());
   }
 }
 
@@ -130,15 +158,7 @@ Sight look(const std::string& path, const std::string& encoding, char delimiter,
     const double share = static_cast<double>(rows) / static_cast<double>(filled);
     if (share >= sight.share) std::tie(sight.width, sight.share) = std::pair(width, share);
   }
-  for (std::size_t i = 0; i < marked; ++i) {
-    Row& row = sight.rows[i];
-    // A full row that begins like "#id" or "#ff8000" is an ordinary one.
-    const bool is_ordinary =
-        row.size() == sight.width && row.front().size() > 1 && row.front()[1] != '#' && row.front()[1] != ' ';
-    if (!is_ordinary && !is_blank(row)) sight.comments = i + 1;
-    const bool has_extra_cell = delimiter == ' ' && row.size() > sight.width;  // the mark in "# x y"
-    if (has_extra_cell && (row.front().ends_with('#') || row.front() == "%")) row.erase(row.begin());
-  }
+  find_comments(sight, marked);
   find_named_row(sight, wanted);
   return sight;
 }
@@ -268,7 +288,9 @@ TableLayout find_layout(const std::string& path, const TableFormat& form,
   if (sight.width > kMostColumns)
     throw Error(Fault::data, fmt::format("'{}' has {} columns", path, sight.width),
                 fmt::format("check --delimiter; at most {} columns are supported", kMostColumns));
-  TableLayout layout{.delimiter = sight.delimiter, .comments = static_cast<std::int64_t>(sight.comments)};
+  TableLayout layout{.delimiter = sight.delimiter,
+                     .comments = static_cast<std::int64_t>(sight.comments),
+                     .later_comments = sight.later_comments};
   const std::size_t header = find_header(path, form, sight, wanted);
   layout.header_row = static_cast<std::int64_t>(header);
   if (header > 0) {
@@ -283,6 +305,7 @@ TableRows::TableRows(const std::string& path, const TableFormat& form, const Tab
     : path_(path),
       reader_(path, form.encoding, layout.delimiter),
       skipped_(std::max(layout.header_row, layout.comments)),
+      later_comments_(layout.later_comments),
       names_(layout.names),
       form_(form),
       is_aligned_(layout.delimiter == ' ') {
@@ -321,7 +344,8 @@ bool TableRows::next(std::vector<std::string>& cells) {
 
 bool TableRows::next_line(std::vector<std::string>& cells) {
   while (reader_.next(cells)) {
-    if (row() <= skipped_ || is_blank(cells) || (row() == 1 && cells.front() == "sep=")) continue;
+    const bool is_skipped = row() <= skipped_ || later_comments_.contains(row());
+    if (is_skipped || is_blank(cells) || (row() == 1 && cells.front() == "sep=")) continue;
     while (cells.size() > names_.size() && cells.back().empty()) cells.pop_back();
     if (cells.size() == names_.size()) return true;
     const bool shorter = cells.size() < names_.size();

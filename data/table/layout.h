@@ -44,6 +44,7 @@ struct TableLayout {
   std::vector<std::string> names;  ///< unique: a second "x" becomes "x (2)", an unnamed one "column 3"
   bool is_json = false;            ///< JSON Lines, whose keys are the names
   std::int64_t comments = 0;       ///< the rows up to the last leading comment, which may be the header
+  std::set<std::int64_t> later_comments = {};  ///< the comments between samples that also begin with '#'
 };
 
 /// The column for a name or a position from 1 that the user has given. Throws Fault::data if there is none.
@@ -76,6 +77,7 @@ class TableRows {
   std::optional<JsonRows> json_;
   std::unordered_map<std::string, std::size_t> column_of_key_;
   std::int64_t skipped_;
+  std::set<std::int64_t> later_comments_;
   std::vector<std::string> names_;
   TableFormat form_;
   ColumnIndex index_ = ColumnIndex(names_);

@@ -29,7 +29,10 @@ constexpr std::int64_t kFewestIdentifierRows = 20;
 constexpr std::int64_t kFewestUnnamedIdentifierRows = 100;
 
 constexpr std::size_t kMostDropNotes = 10;
-constexpr std::int64_t kFewestCodedCells = 3;  ///< a rarer value is an outlier
+/// A value in fewer cells may be the tail of its column, so it must be kRareFactor times as far away.
+constexpr std::int64_t kFewestCodedCells = 3;
+constexpr double kRareFactor = 3;
+constexpr std::int64_t kFewestRangeCells = 10;  ///< fewer do not show what is far for such a value
 
 enum class Identifier { no, possible, certain };
 
@@ -198,13 +201,19 @@ class TablePlan {
     const double factor = has_many_values ? 0.5 : 3;  // few distinct values have wide gaps by nature
     for (std::size_t low = 0; 2 * low < all.size(); ++low)
       for (std::size_t high = std::max(low + 1, all.size() / 2); high < all.size(); ++high) {
+        const double gap = factor * (all[high].first - all[low].first);
         const auto is_gap = [&](std::size_t at) {
-          return at == 0 || at == all.size() ||
-                 all[at].first - all[at - 1].first > factor * (all[high].first - all[low].first);
+          return at == 0 || at == all.size() || all[at].first - all[at - 1].first > gap;
         };
-        for (std::size_t i = 0; i < all.size() && is_gap(low) && is_gap(high + 1); ++i)
-          if ((i < low || i > high) && all[i].second >= kFewestCodedCells)
-            far_values_[all[i].first][place] = all[i].second;
+        for (std::size_t i = 0; i < all.size() && is_gap(low) && is_gap(high + 1); ++i) {
+          const auto [value, cells] = all[i];
+          const double distance = std::max(all[low].first - value, value - all[high].first);
+          const bool is_far =
+              cells >= kFewestCodedCells
+                  ? distance > 0
+                  : distance > kRareFactor * gap && survey_.columns[place].cells >= kFewestRangeCells;
+          if (is_far) far_values_[value][place] = cells;
+        }
       }
   }
 
@@ -214,9 +223,10 @@ class TablePlan {
       if (++count > kMostDropNotes) return;
       const auto [place, cells] = *columns.begin();
       notes_.push_back(fmt::format(
-          "column '{0}' has {1} in {2} cells, far from its other values{3}: if that marks missing values, "
+          "column '{0}' has {1} in {2}, far from its other values{3}: if that marks missing values, "
           "add --missing {1}",
-          survey_.columns[place].name, number_text(value), cells,
+          survey_.columns[place].name, number_text(value),
+          cells == 1 ? "1 cell" : fmt::format("{} cells", cells),
           columns.size() > 1 ? fmt::format(" (also in {} more column(s))", columns.size() - 1) : ""));
     }
   }

@@ -94,6 +94,17 @@ TEST(Table, every_form_gives_the_same_samples) {
       << "another number";
 }
 
+TEST(Table, a_comment_between_rows_that_begin_with_a_mark_costs_no_sample) {
+  const std::string above = "#f00,1.5,a\n#0f0,2.5,b\n", below = "#00f,3.5,b\n#f00,2.5,a\n";
+  const Samples plain = import("colour,size,kind\n" + above + below);
+  ASSERT_EQ(plain.labels.size(), 4U);
+  for (const std::string comment : {"# the second day\n", "# colour,size,kind\n"}) {
+    for (const std::string header : {"#colour,size,kind\n", "# colour,size,kind\n"})
+      EXPECT_EQ(import(header + above + comment + below), plain) << header << comment;
+    EXPECT_EQ(import(above + comment + below, {{"target", "3"}}), plain) << comment;
+  }
+}
+
 TEST(Table, legacy_code_pages_are_named_or_refused) {
   const std::string text = "size,kind\n1,gr\xfcn\n2,rot\n1,rot\n";
   expect_refused(text, {"not UTF-8", "line 2"});
@@ -223,7 +234,7 @@ TEST(Table, declared_codes_are_missing_values_in_any_spelling) {
   EXPECT_EQ(import("size;kind\n1,5;a\n-200.000;b\n", codes).inputs, (std::vector<float>{1, -1}));
 }
 
-TEST(Table, a_frequent_value_far_from_all_others_is_told) {
+TEST(Table, a_value_far_from_all_others_is_told) {
   const auto table = [](const std::vector<int>& codes, int cells, int values) {
     std::string text = "size,kind\n";
     for (int i = 0; i < 200; ++i) text += std::to_string(i * 7 % values) + (i % 2 == 0 ? ",a\n" : ",b\n");
@@ -240,7 +251,8 @@ TEST(Table, a_frequent_value_far_from_all_others_is_told) {
            (i % 2 == 0 ? ",a\n" : ",b\n");
   EXPECT_NE(note_on(two).find("'size' has -999 in 10 cells, far from its other values (also in 1 more"),
             std::string::npos);
-  for (const std::string& ordinary : {table({-9999}, 1, 50), table({60}, 20, 50), table({4}, 20, 2)})
+  EXPECT_NE(note_on(table({-999}, 1, 50)).find("has -999 in 1 cell,"), std::string::npos);
+  for (const std::string& ordinary : {table({100}, 1, 50), table({60}, 20, 50), table({4}, 20, 2)})
     EXPECT_EQ(note_on(ordinary), "");
 }
 
