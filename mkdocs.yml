@@ -62,6 +62,7 @@ nav:
       - guides/install.md
       - guides/clusters.md
       - guides/hosts.md
+      - guides/host-data.md
       - guides/containers.md
       - guides/failures.md
       - guides/troubleshooting.md

@@ -4,12 +4,16 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/trained_model.h"
+#include "comm/worlds.h"
 #include "core/error.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/output_file.h"
 #include "data/import/import_samples.h"
 #include "data/loader/read_summary.h"
+#include "job/files/run_file_names.h"
+#include "job/settings/network.h"
 #include "trainer/builtin/data_sets.h"
+#include "trainer/builtin/host_files.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/inference/prediction_run.h"
 #include "trainer/predictions/prediction_writer.h"
@@ -60,7 +64,16 @@ void tell_note(const std::string& note) {
 data::SampleSchema known_samples(const TrainedModel& model) {
   const Options settings = model.config.section("data");
   auto kept = trainer::read_saved_schema(model.run);
-  if (!kept) kept.emplace(*trainer::open_dataset(model.config), settings);
+  if (!kept) {
+    // The statistics of one shard are not those of a run on several.
+    const auto alone = comm::make_self_world();
+    comm::Control control(trainer::host_collectives(model.config, *alone));
+    const trainer::HostFiles files(
+        model.config, control,
+        {.directory = trainer::find_enclosing_directory(model.weights, trainer::kSamplesFile),
+         .use = trainer::EarlierRun::Use::predicts});
+    kept.emplace(*trainer::open_dataset(model.config), settings);
+  }
   trainer::require_same_schema(model.weights, *kept, settings);
   tell_note(trainer::normalisation_mismatch(model.weights, *kept, settings));
   return *std::move(kept);

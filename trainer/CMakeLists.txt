@@ -3,6 +3,7 @@ lockstep_library(
   trainer
   SOURCES builtin/config_schema.cpp
           builtin/configured_workload.cpp
+          builtin/copy_check.cpp
           builtin/data_sets.cpp
           builtin/example_boxes.cpp
           builtin/example_images.cpp
@@ -13,6 +14,7 @@ lockstep_library(
           builtin/host_files.cpp
           builtin/mean_teacher.cpp
           builtin/saved_schema.cpp
+          builtin/scattered_part.cpp
           builtin/shared_survey.cpp
           builtin/stage_in.cpp
           builtin/transformers_folder.cpp
@@ -103,6 +105,7 @@ lockstep_library(
           setup/effective_settings.cpp
           setup/evaluation_settings.cpp
           setup/foreign_settings.cpp
+          setup/host_shards.cpp
           setup/input_paths.cpp
           setup/parts.cpp
           setup/placement.cpp

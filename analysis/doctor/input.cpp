@@ -22,7 +22,9 @@
 #include "trainer/builtin/graph_replica.h"
 #include "trainer/builtin/host_files.h"
 #include "trainer/builtin/training_data.h"
+#include "trainer/builtin/workload.h"
 #include "trainer/recipe/recipe.h"
+#include "trainer/setup/host_shards.h"
 #include "trainer/setup/input_paths.h"
 
 namespace lockstep::doctor {
@@ -101,10 +103,28 @@ std::string pending_file(Job& job) {
   return job.control.broadcast(job.world.rank() == 0 ? trainer::file_to_generate(job.config) : "");
 }
 
-/// Collective. Nothing if all hosts have equal copies of the files.
-std::optional<Finding> shards_of(Job& job) try {
-  const trainer::HostFiles files(job.config, job.control);
-  return files.notes().empty() ? std::nullopt : std::optional(Finding{.value = files.notes().front()});
+/// Collective. Opens the shards as training would, but in place, and describes their union.
+std::string joined_shards_text(Job& job) {
+  std::vector<std::string> overrides{"data.stage_in=''", "data.scatter=false"};
+  // Scattered parts are alike, so no rule conflicts with them.
+  if (job.config.section("data").boolean("scatter")) overrides.emplace_back("sync.name=bulk");
+  const Config config = job.config.with(overrides);
+  const auto workload = trainer::builtin_workload(config);
+  static_cast<void>(workload->survey(job.control, "", {}));
+  workload->open(job.world, Device{});
+  const data::SourceSpec& data = workload->training_data().spec();
+  trainer::check_shards(config, trainer::plan_run(config, {job.world.size()}), data);
+  return fmt::format("; {} training samples in all{}{}", data.samples, data.shards_differ.empty() ? "" : "; ",
+                     data.shards_differ);
+}
+
+/// Collective. Nothing if all hosts have equal copies of the files. Sets `is_partial` if there was no time to
+/// compare them in full.
+std::optional<Finding> shards_of(Job& job, bool& is_partial) try {
+  trainer::HostFiles files(job.config, job.control);
+  is_partial = !files.has_compared_copies(kLocalTimeout_s);
+  if (!files.holding()) return {};
+  return Finding{.value = files.notes().front() + joined_shards_text(job)};
 } catch (const Error& error) {
   return Finding{.state = State::bad, .value = error.what(), .cure = error.hint()};
 }
@@ -200,9 +220,12 @@ Finding check_data(Job& job) {
   if (files.empty() && !generated.empty()) return {.value = "training will generate '" + generated + "'"};
   const auto answers = ask(job, CheckScope::nodes, [=] { return read_files(files); });
   const bool hangs = std::ranges::any_of(answers, &Answer<Files>::late);
-  const std::optional<Finding> found = hangs ? std::nullopt : shards_of(job);
-  job.files_differ = found.has_value();
-  return found ? *found : assess_files(answers, job.places);
+  bool is_partial = false;
+  const std::optional<Finding> shards = hangs ? std::nullopt : shards_of(job, is_partial);
+  job.files_differ = shards.has_value();
+  Finding found = shards ? *shards : assess_files(answers, job.places);
+  if (is_partial) found.value += "; the copies were compared only in part, but training compares all of them";
+  return found;
 }
 
 Finding check_loader(Job& job) {

@@ -4,6 +4,7 @@
 // lockstep scale [OPTIONS] -- train.py [ARGUMENT...]
 //
 // Trains for some steps on each number of ranks, several times in turn, and reports how that scales.
+#include <algorithm>
 #include <filesystem>
 #include <optional>
 
@@ -132,6 +133,8 @@ scaling::Rounds rounds_for(const ScaleRequest& request, const Study& study,
   const cxxopts::ParseResult& words = request.words;
   scaling::Rounds rounds = rounds_of(words, study.recipe);
   place_on_nodes(request, rounds);
+  rounds.launcher.varies_ranks =
+      std::ranges::count(study.points, study.points.front().ranks, &Point::ranks) < std::ssize(study.points);
   rounds.training_arguments =
       scaling::with_settings({"train", find_recipe(path_word(words, "config")).file}, overrides_of(words));
   rounds.arguments = scaling::with_settings(rounds.training_arguments, timing);

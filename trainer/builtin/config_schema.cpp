@@ -34,8 +34,10 @@ constexpr Setting kTorchSettings[] = {
      "microbatches) or \"pattern=first\" (take rank 0's first); by default this is detected"},
     {"check", SettingType::boolean, "true",
      "before step 1, compare the gradient of a batch with that of its parts, and correct the weighting of "
-     "the "
-     "loss if they differ"},
+     "the loss if they differ; also compare the samples of dataset() between hosts"},
+    {"synchronised_norm", SettingType::boolean, "false",
+     "turn the model's batch norm layers into SyncBatchNorm; if it is not set: where the hosts' shards "
+     "differ in kind"},
 };
 
 constexpr Setting kModel[] = {
@@ -58,6 +60,10 @@ constexpr Setting kData[] = {
      "node-local scratch directory, such as $TMPDIR, to which data.files is copied before training; the "
      "source is read once for all nodes; empty: read the files in place",
      kPath},
+    {"scatter", SettingType::boolean, "false",
+     "with data.stage_in: store only a random part of the samples on each node, uncompressed; every rank "
+     "then "
+     "trains on its own part"},
 };
 
 constexpr Setting kEvalData[] = {

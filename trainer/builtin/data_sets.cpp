@@ -230,9 +230,8 @@ std::unique_ptr<data::Dataset> open_dataset(const Config& config, const data::Ho
     if (rows > own || hosts != nullptr)
       set = open_split(with(config, "data.box_rows", rows), "data", split, nullptr, hosts);
   }
-  if (hosts != nullptr &&
-      (config.section("data").given("labelled_count") || config.section("run").boolean("noise_scale")))
-    throw Error(Fault::config, "data.labelled_count and run.noise_scale need all files on every host",
+  if (hosts != nullptr && config.section("data").given("labelled_count"))
+    throw Error(Fault::config, "data.labelled_count needs all files on every host",
                 "remove the setting, or copy the files");
   return data::keep_labelled_share(std::move(set), config.section("data"));
 }
@@ -285,7 +284,7 @@ std::unique_ptr<data::Dataset> open_evaluation_shard(const Config& config, const
   auto set =
       has_it || std::ranges::count(holders, "yes") == 0 ? open_evaluation_set(config, trained) : nullptr;
   const std::string split = set ? set->fact(data::kSplitName) : "",
-                    training = own_files ? "" : trained.fact(data::kSplitName);
+                    training = own_files ? "" : training_split(config).name;
   // A host evaluates its training split only if no host has a held-out one.
   for (const std::string& other : hosts.gather(split)) {
     if (other.empty() || other == training || other == split) continue;
@@ -298,6 +297,10 @@ std::unique_ptr<data::Dataset> open_evaluation_shard(const Config& config, const
 
 std::unique_ptr<data::Dataset> open_judged_set(const Config& config, const data::Dataset& known) {
   return open_evaluation_split(config, &known);
+}
+
+std::unique_ptr<data::Dataset> open_training_split(const Config& config, const data::Dataset& known) {
+  return open_split(config, "data", training_split(config), &known);
 }
 
 std::vector<std::string> data_notes(const data::Dataset& trained, const data::Dataset& evaluated) {

@@ -33,6 +33,9 @@ namespace lockstep::trainer {
 /// The evaluation split with the classes and the normalisation of `known`.
 [[nodiscard]] std::unique_ptr<data::Dataset> open_judged_set(const Config& config,
                                                              const data::Dataset& known);
+/// The same for the training split.
+[[nodiscard]] std::unique_ptr<data::Dataset> open_training_split(const Config& config,
+                                                                 const data::Dataset& known);
 /// The log messages of both splits, without duplicates.
 [[nodiscard]] std::vector<std::string> data_notes(const data::Dataset& trained,
                                                   const data::Dataset& evaluated);

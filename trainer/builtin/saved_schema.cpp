@@ -177,11 +177,14 @@ std::string find_enclosing_directory(const std::string& place, const std::string
   return "";
 }
 
+void write_saved_schema(const std::string& run_directory, const data::SampleSchema& schema) {
+  const std::error_code failure = replace_file_durably(known_file(run_directory), schema.to_text());
+  if (failure) log::warn("cannot write {}: {}", known_file(run_directory), failure.message());
+}
+
 void write_saved_schema(const std::string& run_directory, const data::Dataset& trained,
                         const Options& settings) {
-  const std::string text = data::SampleSchema(trained, settings).to_text();
-  const std::error_code failure = replace_file_durably(known_file(run_directory), text);
-  if (failure) log::warn("cannot write {}: {}", known_file(run_directory), failure.message());
+  write_saved_schema(run_directory, data::SampleSchema(trained, settings));
 }
 
 std::optional<data::SampleSchema> read_saved_schema(const std::string& run_directory) {

@@ -14,7 +14,9 @@ namespace lockstep::trainer {
 /// Used to find the run directory of a checkpoint.
 [[nodiscard]] std::string find_enclosing_directory(const std::string& place, const std::string& file);
 
-/// Writes samples.json. A failed write only logs a warning. `settings` is the "data" section.
+/// Writes samples.json. A failed write only logs a warning.
+void write_saved_schema(const std::string& run_directory, const data::SampleSchema& schema);
+/// The same for the schema of `trained`. `settings` is the "data" section.
 void write_saved_schema(const std::string& run_directory, const data::Dataset& trained,
                         const Options& settings);
 

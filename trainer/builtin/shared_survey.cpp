@@ -12,6 +12,7 @@
 #include "data/schema/open_samples.h"
 #include "job/files/line_reader.h"
 #include "job/files/run_file_names.h"
+#include "trainer/builtin/stage_in.h"
 
 namespace lockstep::trainer {
 namespace {
@@ -65,8 +66,8 @@ void survey_round(const std::vector<std::string>& paths, RecordsByPath& earlier,
 }  // namespace
 
 bool surveys_files(const Config& config) {
-  const Options settings = config.untracked().section("data");
-  return data::can_survey(settings) && settings.text("stage_in").empty();
+  const Config asked = config.untracked();
+  return data::can_survey(asked.section("data")) && !stages_copies(asked);
 }
 
 std::string SharedSurvey::make(const Config& config, comm::Control& control, const std::string& resumed,

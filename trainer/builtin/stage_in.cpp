@@ -6,6 +6,10 @@
 #include <utility>
 #include <vector>
 
+#include <spdlog/fmt/fmt.h>
+
+#include "comm/patience.h"
+#include "comm/worlds.h"
 #include "core/config/yaml_text.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/self_contained.h"
@@ -71,27 +75,41 @@ bool are_reopened(const StagedFiles& staged) {
 
 }  // namespace
 
-StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
+bool stages_copies(const Config& config) {
+  const Options settings = config.section("data");
+  return !settings.text("stage_in").empty() && !settings.boolean("scatter");
+}
+
+StageIn::StageIn(const Config& config, comm::World& world, std::optional<std::int64_t> holding)
+    : config_(config) {
+  if (!stages_copies(config)) return;
   const std::string place = config.section("data").text("stage_in");
-  if (place.empty()) return;
   const auto began = std::chrono::steady_clock::now();
   const double deadline_s = config.section("run").real("deadline_s");
   const std::shared_ptr<const comm::Schedule> schedule =
       comm::schedules().create("recursive_doubling", Options());
-  auto transport = world.transport(deadline_s);
+  // A host with a small shard waits for the others. A rank that dies is still noticed, by the heartbeat.
+  auto transport = world.transport(holding ? comm::Deadline::kForever_s : deadline_s);
   const comm::Topology topology = transport->topology();
-  auto all_ranks = comm::make_collectives(std::move(transport), schedule);
-  comm::Control node(all_ranks->among(topology.ranks_of(topology.node_of(world.rank()))));
-  control_.emplace(std::move(all_ranks));
-  const StagedFiles staged = list_staged_files(config, *control_);
+  control_.emplace(comm::make_collectives(std::move(transport), schedule));
+  std::vector<int> readers = topology.ranks_of(topology.node_of(world.rank()));
+  if (holding) {
+    const std::vector<std::int64_t> holdings = control_->gather(*holding);
+    std::erase_if(readers, [&](int rank) { return holdings.begin()[rank] != *holding; });
+  }
+  comm::Control node(control_->collectives().among(readers));
+  const StagedFiles staged = list_staged_files(config, holding ? node : *control_);
   const std::vector<SourceFile>& sources = staged.sources;
   const bool on_demand = config.section("data").integer("sample_axes") == 0;
   keeps_names_ = control_->maximum(on_demand || are_reopened(staged) ? 1.0 : 0.0) > 0;
   const std::vector<ScratchFiles::File> files = copies_of(sources);
-  if (world.local_rank() == 0)
+  if (node.rank() == 0)
     copies_ = std::make_unique<ScratchFiles>(
         place, files, keeps_names_ ? ScratchFiles::Names::kept : ScratchFiles::Names::lent);
-  bytes_read_ = broadcast_files(sources, copies_.get(), world, deadline_s).bytes_read;
+  if (!holding)
+    bytes_read_ = broadcast_files(sources, copies_.get(), world, deadline_s).bytes_read;
+  else if (copies_)
+    bytes_read_ = broadcast_files(sources, copies_.get(), *comm::make_self_world(), deadline_s).bytes_read;
   const std::string folder = node.broadcast(copies_ ? copies_->link_files() : "");
   control_->barrier();
   for (const auto& [key, positions] : staged.by_setting) {
@@ -101,7 +119,8 @@ StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
     config_ = Config::parse(config_.resolved(), "the config", {key + "=" + to_text(paths)}, config_.schema());
   }
   const std::chrono::duration<double> took = std::chrono::steady_clock::now() - began;
-  text_ = stage_in_text(sources, place, topology.nodes(), took.count());
+  text_ = holding ? fmt::format("each host has copied its shard to {} in {:.1f} s", place, took.count())
+                  : stage_in_text(sources, place, topology.nodes(), took.count());
 }
 
 void StageIn::release() {

@@ -14,11 +14,15 @@
 
 namespace lockstep::trainer {
 
+/// Whether the config stages whole files, instead of scattering their samples (scattered_part.h).
+[[nodiscard]] bool stages_copies(const Config& config);
+
 class StageIn {
  public:
   /// Collective. Copies data.files and eval.files into the directory data.stage_in on each node; does nothing
-  /// if it is unset. Throws Fault::data if a file is unreadable, space is insufficient, or a copy is corrupt.
-  StageIn(const Config& config, comm::World& world);
+  /// unless stages_copies(). With the `holding` of HostFiles, each node copies the shard that it has. Throws
+  /// Fault::data if a file is unreadable, space is insufficient, or a copy is corrupt.
+  StageIn(const Config& config, comm::World& world, std::optional<std::int64_t> holding = {});
 
   /// The config with data.files and eval.files pointing at the copies.
   [[nodiscard]] const Config& config() const noexcept { return config_; }

@@ -9,10 +9,12 @@
 #include <vector>
 
 #include "comm/collectives.h"
+#include "comm/patience.h"
 #include "core/random.h"
 #include "core/system/log.h"
 #include "data/loader/read_summary.h"
 #include "data/text/tokenizer.h"
+#include "job/files/run_file_names.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/examples.h"
 #include "trainer/builtin/host_files.h"
@@ -73,6 +75,54 @@ std::unique_ptr<data::Dataset> open_evaluated(const Config& config, const std::s
   return dataset;
 }
 
+/// What a rank evaluates of the HDF5 files.
+struct EvaluatedData {
+  std::unique_ptr<data::Dataset> trained;  ///< with shards, if it is needed
+  std::unique_ptr<data::Dataset> samples;  ///< null if only other hosts have some
+  std::optional<data::DatasetSource> source;
+
+  /// Collective. `own_files` says whether the config has eval.files.
+  void open(const HostFiles& files, bool own_files, const std::string& weights, const data::Dataset* known) {
+    const Config& config = files.config();
+    const data::Hosts* const hosts = files.shards(own_files ? "eval" : "data");
+    if (known == nullptr && (hosts != nullptr || files.shards("data") != nullptr)) {
+      trained = open_dataset(config, files.shards("data"));
+      known = trained.get();
+    }
+    if (hosts != nullptr) require_same_schema(weights, *known, config.section("data"));
+    samples = hosts != nullptr ? open_evaluation_shard(config, *known, *hosts, own_files)
+                               : open_evaluated(config, weights, known);
+    // A host without samples runs empty microbatches, which are padded with training samples.
+    if (!samples && !trained) trained = open_training_split(config, *known);
+    source.emplace(samples ? *samples : *trained, config.section("data"), data::DatasetSource::Use{});
+    if (hosts != nullptr) source->join_hosts(*hosts, samples != nullptr);
+  }
+};
+
+/// Collective. Hosts with shards have their own copies of the weights.
+void require_same_weights(const Replica& replica, const std::string& file, comm::Control& control) {
+  const std::string hash = std::to_string(replica.store().parameter_hash());
+  if (control.any(control.broadcast(hash) != hash))
+    throw comm::SharedError(Error(Fault::checkpoint, "the weights in '" + file + "' differ between the hosts",
+                                  "copy them from the first host to the others"));
+}
+
+/// Adds the checks of HDF5 samples and their examples to an evaluation.
+void inspect_evaluated(const EvaluatedData& data, const Config& config, const std::string& weights, int rank,
+                       EvaluationOptions& options, std::vector<std::string>& notes) {
+  const Options settings = config.section("data");
+  options.refuse_nan = true;
+  if (!data.samples) return;
+  if (std::string other = normalisation_mismatch(weights, *data.samples, settings); !other.empty())
+    notes.push_back(std::move(other));
+  if (rank != 0) return;
+  for (const std::string& note : data.samples->notes()) log::warn("{}", note);
+  std::ranges::move(data::summarise_reading(*data.samples, settings).warnings, std::back_inserter(notes));
+  options.examples = [&data, settings](std::int64_t microbatches) {
+    return std::make_unique<ExampleCollector>(*data.samples, data.source->samples(), settings, microbatches);
+  };
+}
+
 }  // namespace
 
 Evaluation evaluate_file(const Config& config, const std::string& file, comm::World& world,
@@ -84,19 +134,19 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   workload->open_own_data(world, control);
   control.run_on_all([&] { own = workload->own_source(false); });
   if (own && !predictions.empty()) throw no_predictions();
-  const HostFiles files(config, control);
-  const bool reads_data = known == nullptr || config.section("eval").texts("files").empty();
-  if (files.shards("eval") != nullptr || (reads_data && files.shards("data") != nullptr))
-    throw Error(Fault::data, "`lockstep eval` needs all files on every host, but the hosts have shards",
-                "run it on one host, with --set eval.files=FILES");
-  const auto dataset = own ? nullptr : open_evaluated(config, file, known);
-  std::optional<data::DatasetSource> hdf5;
-  if (dataset) {
-    if (world.rank() == 0)
-      for (const std::string& note : dataset->notes()) log::warn("{}", note);
-    hdf5.emplace(*dataset, config.section("data"), data::DatasetSource::Use{});
-  }
-  const ModelInputs inputs{hdf5 ? &hdf5->samples() : nullptr, hdf5 ? &*hdf5 : own.get()};
+  const bool own_files = !config.section("eval").texts("files").empty();
+  HostFiles files(config, control,
+                  {.directory = find_enclosing_directory(file, kSamplesFile),
+                   .use = EarlierRun::Use::evaluates,
+                   .needs_training_files = known == nullptr || !own_files});
+  EvaluatedData hdf5;
+  if (!own) files.run_on_hosts([&] { hdf5.open(files, own_files, file, known); });
+  const ModelInputs inputs{own ? nullptr : &hdf5.source->samples(), own ? own.get() : &*hdf5.source};
+  const bool has_shards = inputs.source->spec().portion.ranks > 0;
+  if (has_shards && !predictions.empty())
+    throw comm::SharedError(Error(Fault::config,
+                                  "--predictions needs all files on every host, but the hosts have shards",
+                                  "run it on each host, with --set eval.files=FILES"));
   const std::int64_t microbatch = evaluation_microbatch(config);
   std::vector<std::string> notes;
   const TrainedWeights weights{file, [&](const std::string& note) { notes.push_back(note); }};
@@ -105,21 +155,11 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   control.run_on_all(
       [&] { loaded = std::make_unique<Replica>(workload->make_replica(inputs, wanted, weights)); });
   Replica& replica = *loaded;
+  if (has_shards) require_same_weights(replica, file, control);
   const auto compute = compute_stream(config, replica.device());
   EvaluationOptions options = evaluation_options(config, microbatch);
   options.model_metrics = [&] { return workload->make_metrics(); };
-  if (dataset) {
-    if (std::string other = normalisation_mismatch(file, *dataset, config.section("data")); !other.empty())
-      notes.push_back(std::move(other));
-    if (world.rank() == 0)
-      std::ranges::move(data::summarise_reading(*dataset, config.section("data")).warnings,
-                        std::back_inserter(notes));
-    options.refuse_nan = true;
-    options.examples = [&](std::int64_t microbatches) {
-      return std::make_unique<ExampleCollector>(*dataset, *inputs.samples, config.section("data"),
-                                                microbatches);
-    };
-  }
+  if (!own) inspect_evaluated(hdf5, config, file, world.rank(), options, notes);
   std::optional<PredictionFile> kept;
   if (!predictions.empty()) {
     const models::Head& head = replica.spec().heads.front();
@@ -132,6 +172,7 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
       evaluate(replica, replica.store().values(), *inputs.source, options, control, *compute);
   std::ranges::move(workload->take_notes(), std::back_inserter(notes));
   evaluation.notes = std::move(notes);
+  static_cast<void>(files.has_compared_copies(comm::Deadline::kForever_s));
   if (kept) kept->finish();
   return evaluation;
 }

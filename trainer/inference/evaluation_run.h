@@ -16,7 +16,7 @@ namespace lockstep::trainer {
 /// evaluation split. `predictions`, when not empty, names a file for what the model says to each sample
 /// (predictions.h). Classes and normalisation are those of `known`, what a run keeps of its
 /// training data; null: those of the config's training split. Throws Fault::data where that is in other
-/// classes, columns or tokens than the run that the weights are of.
+/// classes, columns or tokens than the run that the weights are of, or if a shard of that run is missing.
 [[nodiscard]] Evaluation evaluate_file(const Config& config, const std::string& file, comm::World& world,
                                        const std::string& predictions = {},
                                        const data::Dataset* known = nullptr);

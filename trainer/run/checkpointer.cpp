@@ -342,7 +342,6 @@ std::int64_t Checkpointer::newest() const {
 
 std::string Checkpointer::save_concurrently(Progress at) noexcept {
   constexpr std::chrono::milliseconds kPatience{500};
-  std::string lost;
   try {
     at.saved = std::max(at.saved, newest());
     Checkpoint checkpoint;
@@ -355,12 +354,11 @@ std::string Checkpointer::save_concurrently(Progress at) noexcept {
     if (newer && checkpoint.step > std::max<std::int64_t>(at.saved, 0)) {
       write_alone(at, checkpoint);
       at.saved = at.done = checkpoint.step;
-      lost = lost_suffix(checkpoint.shared);
     }
   } catch (const std::exception& error) {
     log::warn("cannot save the checkpoint of step {}: {}", at.done, error.what());
   }
-  return newest_text(at) + lost;
+  return newest_text(at, "");
 }
 
 std::string Checkpointer::stopped_text() const {

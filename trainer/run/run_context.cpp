@@ -21,6 +21,7 @@
 #include "trainer/setup/compression.h"
 #include "trainer/setup/effective_settings.h"
 #include "trainer/setup/evaluation_settings.h"
+#include "trainer/setup/host_shards.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
@@ -33,8 +34,9 @@ namespace lockstep::trainer {
 namespace {
 
 std::unique_ptr<Workload> opened(std::unique_ptr<Workload> workload, const Config& config, comm::World& world,
-                                 Device device) {
+                                 Device device, const RunPlan& plan) {
   workload->open(world, device);
+  check_shards(config, plan, workload->training_data().spec());
   check_sources(workload->training_data(),
                 evaluates(config) ? workload->evaluation_data() : workload->training_data());
   return workload;
@@ -83,7 +85,7 @@ RunContext::RunContext(const Config& run_config, comm::World& ranks, std::unique
       saved(resumed.empty() ? SavedRun{} : find_saved_run(config, resumed, control, disks)),
       run_plan(require_plan(config, {world.size(), device.kind, on_one_node(*network), saved.point},
                             unopened->traits())),
-      workload(opened(std::move(unopened), config, world, device)),
+      workload(opened(std::move(unopened), config, world, device, run_plan)),
       plan(plan_of(config, workload->training_data(), world.rank(), world.size(), run_plan.batch)),
       checkpoint_control(host_collectives(config, world)),
       replica(make_replica()),
@@ -180,9 +182,8 @@ void RunContext::autotune_and_connect(const StateReader& state, StepOptions& ste
 void RunContext::make_engine(const StateReader& state, std::int64_t first_step) {
   const SlotLayout& layout = replica.store().layout();
   StepOptions step = step_options(config, plan, device, saved.point.has_value());
-  if (workload->training_data().spec().portion.ranks > 0 &&
-      std::exchange(step.record, StepOptions::Record::never) != StepOptions::Record::never)
-    note("running in eager mode, without a CUDA graph: microbatches from shards vary in size");
+  for (const std::string& text : adapt_to_shards(workload->training_data().spec(), plan, control, step))
+    note(text);
   step.mask.host = label_counts.get();
   step.ema.first_step = first_step;
   step.sync.world = network.get();
@@ -241,6 +242,8 @@ void RunContext::restore() {
   if (!replica.store().frozen_layout().slots().empty())
     note(migrate_frozen_rule(found, run_plan.sync.traits, control));
   saved_ranks_ = found.ranks;
+  if (workload->training_data().spec().portion.ranks > 0 && found.ranks != world.size())
+    note("other ranks divide the samples in another way, so the current epoch may repeat or skip some");
   const StateReader shared(found.shared);
   make_engine(shared, first);
   note(read_optimizer_state(found, *optimizer, control));

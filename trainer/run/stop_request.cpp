@@ -55,7 +55,9 @@ void StopRequest::after_step(double seconds) {
   constexpr double kDecay = 0.9;  // a slow step is remembered for some tens of steps
   step_s_ = std::max(seconds, kDecay * step_s_);
   // Under a relaxed rule, this many steps pass before all ranks know of a request.
-  after_updates(static_cast<double>(run_.engine->agrees_every() + run_.engine->delay()) * step_s_);
+  const std::int64_t steps = run_.engine->agrees_every() + run_.engine->delay();
+  rule_delay_s_ = static_cast<double>(steps - 1) * step_s_;
+  after_updates(static_cast<double>(steps) * step_s_);
 }
 
 void StopRequest::after_updates(double slowest_update_s) {
@@ -75,14 +77,23 @@ void StopRequest::save_if_the_loop_is_slow(Watchdog& self) {
   };
   while (!is_urgent(run_.options.asked_to_stop()))
     if (!self.sleep(kPollEvery)) return;
-  if (!self.sleep(kGracePeriod)) return;
+  // A rule delays the stop by design. Launchers kill the ranks soon only after signals other than these.
+  constexpr double kMargin = 2;
+  const std::chrono::duration<double> rule_delay(kMargin * rule_delay_s_);
+  const bool is_warning = run_.options.asked_to_stop().starts_with("SIGUSR");
+  if (!self.sleep(kGracePeriod) || (is_warning && !self.sleep(rule_delay))) return;
   const std::lock_guard lock(mutex_);
   if (!at_begin_) return;
   Progress progress = *at_begin_;
   progress.done = done_;
   progress.wire_bytes = wire_bytes_;
   const std::string saved = checkpointer_.save_concurrently(progress);
-  log::warn("asked to stop by {} during a step; {}", run_.options.asked_to_stop(), saved);
+  // A resume from this checkpoint reports what it lacks. Usually the loop saves a complete one after it.
+  const bool is_by_design = run_.engine->agrees_every() + run_.engine->delay() > 1;
+  log::line(
+      is_by_design ? log::Level::info : log::Level::warn,
+      fmt::format("asked to stop by {} during a step; in case the ranks are killed before they save, {}",
+                  run_.options.asked_to_stop(), saved));
 }
 
 }  // namespace lockstep::trainer

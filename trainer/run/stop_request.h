@@ -61,6 +61,7 @@ class StopRequest {
   std::mutex mutex_;                  ///< protects `at_begin_`; held during the emergency save
   std::optional<Progress> at_begin_;  ///< set while steps run
   std::atomic<std::int64_t> done_{0}, wire_bytes_{0};  ///< atomic, so that steps never wait for that save
+  std::atomic<double> rule_delay_s_{0};  ///< by which the rule may delay a stop, beyond one step
   std::optional<Watchdog> emergency_;
 };
 

@@ -58,6 +58,7 @@ class TrainingLoop {
     average_replicas();
     if (const std::string reason = early_stopping_.reason(progress_); !reason.empty())
       run_.note("early stopping after " + std::to_string(progress_.done) + " steps: " + reason);
+    await_comparison_of_copies();
     const bool evaluated = progress_.evaluated == progress_.done && !evaluation_.values.empty();
     if (!stop_.agreed() && !evaluated && evaluates(run_.config)) evaluate();
     checkpointer_.save(SaveReason::last);
@@ -140,6 +141,7 @@ class TrainingLoop {
 
   void run_scheduled_tasks() {
     if (progress_.done == 0) return;
+    stop_if_copies_differ();
     average_replicas();
     check_replicas_agree(run_.replica.store(), progress_.done, run_.control);
     if (progress_.due(save_every_)) checkpointer_.save(SaveReason::scheduled);
@@ -147,7 +149,22 @@ class TrainingLoop {
     engine_.restore_local();
   }
 
+  void stop_if_copies_differ() { static_cast<void>(run_.workload->has_compared_copies(0)); }
+
+  /// A final result must not come from copies that differ. A run that is stopped meanwhile waits after its
+  /// resume.
+  void await_comparison_of_copies() {
+    constexpr double kPollEvery_s = 0.1;
+    constexpr int kQuietPolls = 20;
+    for (int polls = 0; !stop_.agreed() && !run_.workload->has_compared_copies(kPollEvery_s); ++polls) {
+      if (polls == kQuietPolls)
+        run_.note("waiting until the hosts have compared their copies of the data in full");
+      stop_.poll();
+    }
+  }
+
   void save_periodic_checkpoint() {
+    stop_if_copies_differ();
     const double began_s = now_s();
     average_replicas();
     checkpointer_.prepared_in(now_s() - began_s);

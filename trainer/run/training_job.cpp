@@ -23,6 +23,7 @@
 #include "trainer/setup/duration.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/setup/replay.h"
+#include "trainer/setup/synchronisation.h"
 
 namespace lockstep::trainer {
 
@@ -200,7 +201,8 @@ Outcome TrainingJob::run(const Config& given, comm::World& world, std::unique_pt
   if (options_.monitors_usage) start_monitor(given, control);
   if (world.size() > 1) options_.training.failure = failure_hooks(world);
   if (options_.training.resume) options_.training.run_directory = lock_existing(control);
-  const Config config = with_replayed_choices(given, directory(), control);
+  const Config config =
+      with_site_groups(with_replayed_choices(given, directory(), control), directory(), control);
   const auto data_opened = std::chrono::system_clock::now();
   if (const std::string reason = workload->survey(control, directory(), options_.training.asked_to_stop);
       !reason.empty())

@@ -72,6 +72,9 @@ class Workload {
   [[nodiscard]] virtual bool acts_between_epochs() const { return false; }
   /// Returns whether the model has itself discarded the gradients of the last step that had NaN or Inf.
   [[nodiscard]] virtual bool discarded_gradients() { return false; }
+  /// Collective. Returns whether the hosts have compared their copies of the data in full, and waits at most
+  /// `patience_s` for that. Throws Fault::data on all ranks if they differ.
+  [[nodiscard]] virtual bool has_compared_copies(double /*patience_s*/) { return true; }
   /// Collective. Called after the last checkpoint of a run that was not stopped, with its last evaluation.
   virtual void finish(std::int64_t /*step*/, const NamedValues& /*values*/) {}
   /// Returns the JSON for read_observed_code(), which the diagnosis uses. It is empty on all ranks if the

@@ -83,6 +83,13 @@ std::string working_directory() {
   return fs::current_path(unknown).string();
 }
 
+std::string cache_directory() {
+  if (const char* cache = std::getenv("XDG_CACHE_HOME"); cache != nullptr && *cache != '\0')
+    return std::string(cache) + "/lockstep";
+  const char* home = std::getenv("HOME");
+  return home == nullptr ? "" : std::string(home) + "/.cache/lockstep";
+}
+
 std::string stored_config_text(const Config& config) {
   return config.resolved() + annotation(kWorkingDirectoryLabel, working_directory());
 }
@@ -98,6 +105,10 @@ std::vector<std::string> input_directories(const std::string& file, const std::s
   return directories;
 }
 
+std::string relocated_input(const std::string& directory, const std::string& path) {
+  return is_relative_input(path) ? input_below(directory, path) : path;
+}
+
 std::string relocation(const InputSetting& setting, const std::vector<std::string>& directories) {
   if (std::ranges::none_of(setting.paths, is_relative_input)) return "";
   for (const std::string& directory : directories) {
@@ -105,7 +116,7 @@ std::string relocation(const InputSetting& setting, const std::vector<std::strin
     bool complete = true;
     for (const std::string& path : setting.paths) {
       const bool relative = is_relative_input(path);
-      value.items.push_back({relative ? input_below(directory, path) : path, true});
+      value.items.push_back({relocated_input(directory, path), true});
       complete = complete && (!relative || input_exists(value.items.back().text));
     }
     std::error_code unknown;

@@ -22,12 +22,18 @@ struct InputSetting {
 /// The working directory as the shell names it: its physical path may differ on compute nodes.
 [[nodiscard]] std::string working_directory();
 
+/// Lockstep's directory in the user's cache, which may not exist yet; empty if the user has none.
+[[nodiscard]] std::string cache_directory();
+
 /// The text of a run's config.yaml: the resolved config and the working directory.
 [[nodiscard]] std::string stored_config_text(const Config& config);
 
 /// Where the relative paths of a config stored in `file` with this `text` may start, best first: the recorded
 /// working directory, the current one, then the directories above `file` (for a project that was moved).
 [[nodiscard]] std::vector<std::string> input_directories(const std::string& file, const std::string& text);
+
+/// What relocation() makes of one path or glob.
+[[nodiscard]] std::string relocated_input(const std::string& directory, const std::string& path);
 
 /// An override that points `setting` at the first of `directories` that holds its files. Empty when that is
 /// the current directory, or when none does.

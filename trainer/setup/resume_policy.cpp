@@ -21,6 +21,7 @@ constexpr ResumePolicy kResumePolicies[] = {
      "data.spatial_axes data.size data.crop_size data.downsample data.upsample"},
     {"reorders data", "the step count is kept, so the current epoch may repeat or skip samples",
      "run.seed batch.global batch.per_rank data.files data.split data.shuffle data.tail data.sharding "
+     "data.scatter "
      "data.sample_axes data.lead data.series data.context data.windows "
      "data.labelled_flag data.labelled_fraction data.labelled_count data.unlabelled"},
     {"reschedules", "the learning rate follows the new schedule from the current step",

@@ -1,8 +1,14 @@
 #include "trainer/setup/synchronisation.h"
 
 #include <algorithm>
+#include <numeric>
 #include <string>
 
+#include "core/config/config_text.h"
+#include "core/config/yaml_text.h"
+#include "job/files/line_reader.h"
+#include "job/files/run_file_names.h"
+#include "trainer/setup/parts.h"
 #include "trainer/sync/registry.h"
 
 namespace lockstep::trainer {
@@ -22,6 +28,26 @@ SyncOptions sync_options(const Config& config, int ranks, bool resumed) {
   sync.traits = synchronisers().row(sync.name).traits.describe(
       {sync.settings, ranks, sync.period, static_cast<int>(optimizer->state_buffers().size()), resumed});
   return sync;
+}
+
+Config with_site_groups(const Config& config, const std::string& resumed, comm::Control& control) {
+  constexpr const char* kGroups = "sync.hybrid.groups";
+  const comm::Topology hosts = control.collectives().topology();
+  const Config asked = config.untracked();
+  if (hosts.nodes() == 1 || asked.part_name("preset") != "across_sites" ||
+      asked.part_name("sync") != "hybrid" || asked.part("sync").boolean("asynchronous") ||
+      set_by_user(asked, kGroups))
+    return config;
+  // A run that began with the default keeps it, because other groups would restart its replicas.
+  const std::string stored = control.broadcast(
+      control.rank() == 0 && !resumed.empty() ? read_small_file(resumed + "/" + kConfigFile) : "");
+  for (const YamlLeaf& leaf : stored.empty() ? std::vector<YamlLeaf>() : yaml_leaves(stored, kConfigFile))
+    if (leaf.path == kGroups && leaf.comment == kDefaultOrigin) return config;
+  int members = hosts.ranks();
+  for (int rank = 1; rank < hosts.ranks(); ++rank)
+    if (hosts.node_of(rank) != hosts.node_of(rank - 1)) members = std::gcd(members, rank);
+  return config.with(
+      {std::string(kGroups) + "=" + std::to_string(hosts.ranks() / members) + " # " + kAutomaticOrigin});
 }
 
 void fit_buckets(StepOptions& options, const SlotLayout& trainable) {

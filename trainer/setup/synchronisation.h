@@ -1,6 +1,7 @@
 // Resolves the synchronisation rule of a config.
 #pragma once
 
+#include "comm/collectives.h"
 #include "core/config/options.h"
 #include "trainer/step/options.h"
 
@@ -11,6 +12,12 @@ inline constexpr int kSeveralRanks = 2;
 
 /// The rule and its traits on `ranks` ranks. Conflicts are returned in the traits, not thrown.
 [[nodiscard]] SyncOptions sync_options(const Config& config, int ranks, bool resumed = false);
+
+/// Collective. With preset across_sites on several hosts, sets sync.hybrid.groups unless the user has: one
+/// group per host, or if their ranks differ in number, the fewest equal groups that each stay on one host.
+/// `resumed` is the run directory, or empty.
+[[nodiscard]] Config with_site_groups(const Config& config, const std::string& resumed,
+                                      comm::Control& control);
 
 /// Shrinks the buckets of `options` until each fragment has at least one. Frozen parameters are not bucketed.
 void fit_buckets(StepOptions& options, const SlotLayout& trainable);

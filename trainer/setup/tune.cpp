@@ -18,6 +18,7 @@
 #include "core/system/input_file.h"
 #include "core/tensor/state.h"
 #include "job/files/run_file_names.h"
+#include "trainer/setup/input_paths.h"
 
 namespace lockstep::trainer {
 
@@ -72,14 +73,6 @@ double backward_seconds(const TuneRun& run) {
     seconds = stopwatch->seconds();
   }
   return run.control.maximum(seconds);
-}
-
-std::string cache_directory() {
-  if (const char* cache = std::getenv("XDG_CACHE_HOME"); cache != nullptr && *cache != '\0') {
-    return std::string(cache) + "/lockstep";
-  }
-  const char* home = std::getenv("HOME");
-  return home == nullptr ? "" : std::string(home) + "/.cache/lockstep";
 }
 
 /// Whether a choice was made for as many ranks, placed alike. Older ones do not tell.

@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -39,6 +40,8 @@ struct StepOptions {
   std::int64_t microbatches = 1;          ///< of this rank
   std::int64_t replica_microbatches = 1;  ///< of the ranks of its replica, under a local rule
   std::int64_t global_microbatches = 1;   ///< of all ranks
+  /// Under a local rule on shards, whose microbatches differ in size: its replica's fraction of the samples.
+  std::optional<float> replica_samples = {};
   bool reproducible = false;
   bool overlap = true;
   StepRule rule;
@@ -52,6 +55,13 @@ struct StepOptions {
   comm::ExchangeOptions exchange;
   SyncOptions sync;
   MaskOptions mask;
+
+  /// The fraction of a step's samples that `count` microbatches of this rank's replica have.
+  [[nodiscard]] float share_of(std::int64_t count) const noexcept {
+    return replica_samples
+               ? *replica_samples * static_cast<float>(count) / static_cast<float>(replica_microbatches)
+               : static_cast<float>(count) / static_cast<float>(global_microbatches);
+  }
 };
 
 /// The result of a completed step.

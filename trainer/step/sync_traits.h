@@ -75,6 +75,7 @@ struct SyncTraits {
   bool scales_deltas = false;     ///< an outer learning rate multiplies all that is compressed
   bool capturable = true;         ///< in a CUDA graph
   bool cpu_only = false;
+  bool weighs_replicas = true;                             ///< by their samples
   std::vector<SyncTransfer> transfers = {SyncTransfer{}};  ///< all that the rule sends
 
   std::vector<Error> conflicts = {};    ///< among its own settings

@@ -7,7 +7,7 @@
 // that all gradients count equally. Replicas start identical, so the weights can be the stationary ones from
 // the first step, and are never sent.
 //
-// Mixing weights replicas, not samples, so a rank with more microbatches uses a larger learning rate.
+// Mixing weights replicas, not samples, so a rank with more samples uses a larger learning rate.
 #include <memory>
 #include <string>
 #include <vector>
@@ -105,7 +105,9 @@ class Gossip final : public LocalSteps {
   /// The factor of the learning rate that gives all samples the same weight.
   [[nodiscard]] float rate_factor() const {
     const StepOptions& options = site().options;
-    return static_cast<float>(site().step.collectives.size()) * static_cast<float>(options.microbatches) /
+    const auto ranks = static_cast<float>(site().step.collectives.size());
+    if (options.replica_samples) return ranks * *options.replica_samples / weight_;
+    return ranks * static_cast<float>(options.microbatches) /
            static_cast<float>(options.global_microbatches) / weight_;
   }
 

@@ -169,9 +169,7 @@ void Hybrid::compute_deltas() {
   Stream& compute = site().step.compute;
   vector::cast(anchor_.span, delta_.span, compute);
   vector::axpy(-1, values(), delta_.span, compute);
-  vector::scale(
-      static_cast<float>(averaged_microbatches()) / static_cast<float>(site().options.global_microbatches),
-      delta_.span, compute);
+  vector::scale(site().options.share_of(averaged_microbatches()), delta_.span, compute);
 }
 
 /// This rank's buffer for what `group` exchanges with its counterpart in group `owner`, in either direction.

@@ -33,8 +33,7 @@ void ReplicaMean::receive(comm::Collectives& among, const std::function<void()>&
 }
 
 float ReplicaMean::share() const noexcept {
-  return share_.value_or(static_cast<float>(site_.options.microbatches) /
-                         static_cast<float>(site_.options.global_microbatches));
+  return share_.value_or(site_.options.share_of(site_.options.microbatches));
 }
 
 FlatSpan ReplicaMean::work_space(std::int64_t count, std::int64_t first) {

@@ -1,4 +1,4 @@
-// Averages locally updated replicas. Each rank is weighted by its fraction of a step's microbatches, so
+// Averages locally updated replicas. Each rank is weighted by its fraction of a step's samples, so
 // averaging after one local step equals one step on the global batch.
 #pragma once
 
@@ -30,7 +30,7 @@ class ReplicaMean {
   /// Collective over `among`. ModelUpdate::receive() for what was enqueued on the exchange stream.
   void receive(comm::Collectives& among, const std::function<void()>& first = {});
 
-  /// This rank's weight in the mean; by default its fraction of a step's microbatches.
+  /// This rank's weight in the mean; by default its fraction of a step's samples.
   [[nodiscard]] float share() const noexcept;
   /// Overrides the weight. The weights of all ranks must add up to 1.
   void set_share(float share) noexcept { share_ = share; }

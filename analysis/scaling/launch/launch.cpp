@@ -18,6 +18,7 @@
 #include "core/system/subprocess.h"
 #include "job/report/run_files.h"
 #include "launch/ranks/launch_command.h"
+#include "trainer/setup/host_shards.h"
 
 namespace lockstep::scaling {
 
@@ -122,6 +123,7 @@ std::vector<std::string> command_line(const RankLauncher& launcher, int ranks,
   if (launcher.checkpoints && !launch.is_srun && std::getenv("SLURM_JOB_ID") != nullptr)
     words.insert(words.begin(), {"sh", "-c", kShieldLauncher, "sh"});
   launch.of_ranks["LOCKSTEP_ERROR_FILE"] = error_file;
+  if (launcher.varies_ranks) launch.of_ranks[trainer::kStudyVariable] = "1";
   // The program starts through sh, because env would mistake a path that contains '=' for a variable.
   std::vector<std::string> program{"sh", "-c", R"(exec "$@")", "sh"};
   for (const auto& part : {launcher.prefix, launcher.command, arguments})

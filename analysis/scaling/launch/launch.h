@@ -22,6 +22,7 @@ struct RankLauncher {
   std::vector<std::string> prefix = {};   ///< a command that executes each rank
   std::vector<std::string> command = {};  ///< starts `lockstep`, perhaps in a container
   bool checkpoints = false;               ///< on a stop request, the ranks get time to save a checkpoint
+  bool varies_ranks = false;              ///< other launches of the study have another number of ranks
   /// Is asked now and then. Once it returns true, the launch is stopped, and its exit code does not count.
   std::function<bool()> is_settled = {};
 };

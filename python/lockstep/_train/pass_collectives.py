@@ -107,13 +107,16 @@ def alone() -> contextlib.AbstractContextManager[None]:
     return _command().running(Mode.ALONE)
 
 
-def _obstacle(settings: Settings, plan: Plan) -> tuple[str, str] | None:
+def obstacle_to_collectives(settings: Settings, plan: Plan) -> tuple[str, str] | None:
     """Returns why the ranks do not run their passes together, with the remedy, or None if they
     do."""
     if settings.local_steps or settings.delayed:
         return f"sync.name is '{settings.rule}'", "set sync.name to bulk"
     if settings.balanced:
         return "batch.balance moves microbatches between ranks", "set batch.balance to false"
+    if plan.has_empty_microbatches:
+        reason = "a shard is so small that some steps have none of its samples"
+        return reason, "raise batch.global or batch.microbatch, or give that host more samples"
     if plan.microbatches % plan.ranks:
         hint = (
             f"make batch.global a multiple of {plan.ranks} x batch.microbatch, or set "
@@ -149,7 +152,7 @@ class PassCollectives:
         self.job.before_collective = self.expect_use
         if self.plan and any(isinstance(each, nn.SyncBatchNorm) for each in model.modules()):
             # An obstacle is not an error yet, because the layers may stay in evaluation mode.
-            if not _obstacle(settings, self.plan):
+            if not obstacle_to_collectives(settings, self.plan):
                 self._keep_in_step()
 
     def expect_use(self, tag: bytes = b"") -> None:
@@ -165,7 +168,7 @@ class PassCollectives:
             self.used = self.used or not for_norm
             return
         what = TAG if for_norm else "a collective in the training pass"
-        obstacle = _obstacle(self.settings, plan)
+        obstacle = obstacle_to_collectives(self.settings, plan)
         if plan.ranks > 1 and obstacle:
             raise LockstepError(
                 f"{what} needs all ranks to run each pass together, but {obstacle[0]}", obstacle[1]

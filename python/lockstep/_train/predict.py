@@ -15,10 +15,11 @@ from typing import Any, NamedTuple, TextIO
 import torch
 
 from .._base.library import DATA, LockstepError
-from .._base.messages import as_error
+from .._base.messages import as_error, warn
 from .._base.nested import cloned
 from .activation import activation_for
 from .data.datasets import Datasets, collate
+from .data.hosts import declares_shard
 from .data.split import whole
 from .metrics.builtin import inputs_of
 from .objective import apply, is_detector
@@ -72,6 +73,8 @@ class Predictor:
             dataset = self.datasets().open(name) if name.isidentifier() else None
             if dataset is None:
                 raise LockstepError(f"there is no file or split '{name}'", "check the path", DATA)
+            if declares_shard(self.script):
+                warn(f"the split '{name}' is only this host's shard: predict on each host")
             yield Input(name, dataset)
         elif self.script.defines("inputs"):
             samples = self.script.call_with_task("inputs", os.path.abspath(name))

@@ -32,6 +32,7 @@ from .pass_collectives import PassCollectives
 from .recipe.lightning_hooks import EPOCH, UPDATE
 from .recipe.trials import Trials
 from .runner import Batch, Runner, c_array
+from .shard_norm import synchronise_norm
 from .state import constants
 from .state.buffers import State
 from .state.copies import Copies
@@ -169,13 +170,15 @@ class Replica(Runner):
             self.compute_loss = compiled
 
     def _prepare_batch_norm(self) -> None:
-        """Gives microbatches a minimum size if the model has batch norm, and logs what its
-        statistics cover."""
+        """Gives microbatches a minimum size if the model has batch norm, synchronises it if
+        that is needed, and logs what its statistics cover."""
         layers = {each for each in self.model.modules() if isinstance(each, BATCH_NORMS)}
         if self.loader and layers:
             self.loader.least_samples = 2  # batch norm rejects a single value per channel
         layers.difference_update(*(each.modules() for each in self.always_evaluating.values()))
         plan = self.plan
+        if layers and plan and synchronise_norm(layers, self.settings, plan):
+            return
         if layers and plan and plan.microbatches > 1:
             size = -(-self.global_batch // plan.microbatches)
             remedies = ["use nn.SyncBatchNorm"] if plan.real_ranks > 1 else []

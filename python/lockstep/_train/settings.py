@@ -26,6 +26,7 @@ class Settings:
     compile: bool
     tune: bool  # device.cuda.tune
     names_precision: bool  # the config sets train.precision
+    synchronised_norm: bool | None  # model.torch.synchronised_norm; None if it is not set
     recompute: bool
     buffers: list[str]
     reproducible: bool

@@ -122,6 +122,10 @@ class Plan:
     ranks: int
     # This is the kind of optimizer state in the resumed checkpoint, or empty in a new run.
     saved_optimizer: str
+    has_empty_microbatches: bool = (
+        False  # a shard has fewer samples than its ranks have microbatches
+    )
+    shards_differ: str = ""  # how they differ in kind, as a clause; empty if they are alike
 
     @property
     def real_ranks(self) -> int:

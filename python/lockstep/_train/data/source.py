@@ -18,6 +18,7 @@ from .datamodule import define_dataset
 from .datasets import LONGEST_STREAM, Datasets, DataSettings
 from .evaluation_split import Choice
 from .generators import preserving
+from .hosts import Hosts
 from .loader import Loader
 from .samplers import defines_sampler
 from .streams import defines_stream
@@ -40,6 +41,7 @@ class Data:
         self.defined = script.defines("dataset") or defines_stream(script)
         self.failure = LockstepError("the file defines no dataset()")
         self.facts: dict[str, Any] = {}
+        self.hosts = Hosts(self)
         self._loader: Loader | None = None
         self._supervisor: Supervisor | None = None
         self._pending = self.defined and purpose != "check"  # not opened yet
