@@ -243,6 +243,12 @@ struct Conversion {
     pair = boxes                    ? boxes->pair()
            : how.trained != nullptr ? find_pair_like(*how.trained, parts.front(), how.settings)
                                     : find_pair(parts.front(), how.settings);
+    if (how.hosts != nullptr)  // each kind takes other collective steps
+      how.hosts->require_same(parts.front().file.path(),
+                              boxes  ? "boxes"
+                              : pair ? "targets"
+                                     : "no targets",
+                              "give all shards the same datasets");
     if (boxes) {
       boxes->convert_all(parts, alignment);
     } else if (pair) {

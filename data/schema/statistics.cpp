@@ -4,6 +4,7 @@
 #include <cfloat>
 #include <cmath>
 #include <limits>
+#include <numeric>
 
 #include <spdlog/fmt/fmt.h>
 
@@ -29,6 +30,14 @@ std::vector<std::int64_t> glimpsed_samples(const Dataset& set, std::size_t sampl
     const auto next_file = std::ranges::upper_bound(set.files(), first, {}, &FileRange::first);
     if (next_file != set.files().end()) end = std::min(end, next_file->first);
     for (std::int64_t sample = first; sample < end; ++sample) samples.push_back(sample);
+  }
+  // A small file among a few, such as one host's shard, may hold what no other has.
+  for (const FileRange& file : set.files().first(std::ssize(set.files()) <= runs ? set.files().size() : 0)) {
+    const auto next = std::ranges::lower_bound(samples, file.first);
+    if (next != samples.end() && *next < file.first + file.count) continue;
+    std::vector<std::int64_t> run(static_cast<std::size_t>(std::min({file.count, kLongestRun, most / runs})));
+    std::iota(run.begin(), run.end(), file.first);
+    samples.insert(next, run.begin(), run.end());
   }
   return samples;
 }

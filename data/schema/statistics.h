@@ -28,7 +28,7 @@ struct Glimpse {
   double least = 0, most = 0;
   std::vector<double> mean = {}, variance = {};  ///< per channel; empty if a value is infinite
 };
-/// Reads at most 16 MiB, or one sample, from at most eight files.
+/// Reads at most 32 MiB, or one sample, from at most eight files.
 [[nodiscard]] Glimpse glimpse_of(const Dataset& set, int tensor, std::int64_t channels = 1);
 
 class ChannelStatistics {

@@ -35,7 +35,7 @@ class HostDirectories:
         return json.loads((self.root / path).read_text())
 
     def share(self, run):
-        """Copies a run directory from the first host to the others."""
+        """Copies the checkpoints of a run from the first host to the others."""
         for place in "1", "2":
-            shutil.rmtree(self.root / place / run, ignore_errors=True)
-            shutil.copytree(self.root / "0" / run, self.root / place / run, symlinks=True)
+            source, copy = (self.root / each / run / "checkpoints" for each in ("0", place))
+            shutil.copytree(source, copy, symlinks=True, dirs_exist_ok=True)

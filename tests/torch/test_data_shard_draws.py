@@ -4,6 +4,7 @@ give the result of the joined file, or stop before training with an option that 
 import random
 import re
 import shutil
+import statistics
 
 import h5py
 import numpy as np
@@ -13,10 +14,11 @@ from host_directories import HostDirectories
 CONFIG = """
 model: {name: layers}
 data: {files: [site*.h5]}
-batch: {global: 48}
-train: {epochs: 12}
-rate: {peak: 0.02}
+batch: {global: 96}
+train: {epochs: 8}
+rate: {peak: 0.04}
 rate_shape: cosine
+checkpoint: {every_steps: 100}
 """
 RULES = [
     *(
@@ -35,9 +37,10 @@ MODELS = {
 STAGES = (), ("data.stage_in=.",), ("data.stage_in=.", "data.scatter=true")
 COMMANDS = "resume", "eval", "predict", "doctor"
 SHARDS = {(0, 1): 900, (1, 2): 400, (2, 3): 140}  # the samples of each host, by its classes
-SEEDS = 1, 2, 3, 4
+SEEDS = range(1, 6)
 # An option in a hint, and the setting that follows it.
 CURES = {"set sync.name to bulk": "sync.name=bulk"}
+plain_accuracies = {}  # on the joined file and one rank, by model
 
 
 @pytest.fixture
@@ -57,19 +60,28 @@ def hosts(tmp_path):
     return hosts
 
 
+def joined_accuracies(hosts, places, settings):
+    runs = {f"{len(places.split())}-ranks-{seed}": seed for seed in SEEDS}
+    for run, seed in runs.items():
+        hosts.train(places, run, *settings, f"run.seed={seed}")
+    return [hosts.read(f"all/{run}/summary.json")["eval"]["accuracy"] for run in runs]
+
+
+def is_within_spread(accuracy, of_seeds):
+    """Another seed on the joined file would pass this with a probability of 95 %."""
+    return abs(accuracy - statistics.mean(of_seeds)) <= 3 * statistics.stdev(of_seeds)
+
+
 def check_command(hosts, command, settings, accuracy):
     """Checks that a command agrees with the run on the shards, which has this accuracy."""
     if command == "resume":
-        hosts.train("0 1 2", "halves", *settings, "checkpoint.every_steps=100", "checkpoint.keep=9")
-        expected = hosts.read("0/halves/summary.json")["parameter_hash"]
-        checkpoints = hosts.root / "0/halves/checkpoints"
-        for each in checkpoints.iterdir():
+        expected = hosts.read("0/run/summary.json")["parameter_hash"]
+        for each in (hosts.root / "0/run/checkpoints").iterdir():
             if each.name != "step-100":
                 shutil.rmtree(each) if each.is_dir() and not each.is_symlink() else each.unlink()
-        (hosts.root / "0/halves/summary.json").unlink()
-        said = hosts.run("0 1 2", "train", "--resume", "--run-dir", "halves")
-        assert "step 100" in said
-        assert hosts.read("0/halves/summary.json")["parameter_hash"] == expected
+        (hosts.root / "0/run/summary.json").unlink()
+        assert "100 to 120" in hosts.run("0 1 2", "train", "--resume", "--run-dir", "run")
+        assert hosts.read("0/run/summary.json")["parameter_hash"] == expected
     elif command == "eval":
         assert "--set eval.files" in hosts.run("0", "eval", "run", status=3)
         hosts.share("run")
@@ -91,7 +103,8 @@ def check_command(hosts, command, settings, accuracy):
 def test_drawn_features_give_the_result_of_the_joined_file(hosts, number):
     draw = random.Random(number)
     settings = [RULES[number % len(RULES)], f"compress.name={draw.choice(COMPRESSORS)}"]
-    settings += ["compress.min_elements=0", MODELS[draw.random() < 0.5], *draw.choice(STAGES)]
+    model = MODELS[draw.random() < 0.5]
+    settings += ["compress.min_elements=0", model, *draw.choice(STAGES)]
     command = draw.choice(COMMANDS)
     said = hosts.train("0 1 2", "run", *settings, status=None)
     stopped = not (hosts.root / "0/run/summary.json").exists()
@@ -104,12 +117,13 @@ def test_drawn_features_give_the_result_of_the_joined_file(hosts, number):
     sharded = hosts.read("0/run/summary.json")["eval"]
     assert sharded["samples"] == sum(SHARDS.values())
 
-    joined = []
-    in_place = [each for each in settings if not each.startswith("data.")]
-    for seed in SEEDS:
-        hosts.train("all all all", f"seed{seed}", *in_place, f"run.seed={seed}")
-        joined.append(hosts.read(f"all/seed{seed}/summary.json")["eval"]["accuracy"])
-    print(
-        f"\nDRAW {number} {settings} {command} {stopped=} {sharded['accuracy']:.4f} {np.round(joined, 4)}"
-    )
+    if model not in plain_accuracies:
+        plain_accuracies[model] = joined_accuracies(hosts, "all", [model])
+    joined = plain_accuracies[model]
+    if not is_within_spread(sharded["accuracy"], joined):
+        # The rule or the compressor may have the same effect on the joined file.
+        in_place = [each for each in settings if not each.startswith("data.")]
+        joined = joined_accuracies(hosts, "all all all", in_place)
+    print(f"\n{settings} {command} {stopped=}: {sharded['accuracy']:.4f} {np.round(joined, 4)}")
+    assert is_within_spread(sharded["accuracy"], joined)
     check_command(hosts, command, settings, sharded["accuracy"])

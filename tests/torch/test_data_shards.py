@@ -123,7 +123,7 @@ def test_the_log_and_eval_cover_all_shards(hosts):
     (line,) = re.findall(
         r"^eval .*(accuracy .*samples 53)", hosts.run("0 1 2", "eval", "run"), re.M
     )
-    assert line in sharded and line in hosts.run("all", "eval", "../0/run")
+    assert line in sharded and line in hosts.run("all", "eval", "../0/run", "--set", "data.files=part*.h5")
 
 
 def test_doctor_opens_the_union_and_a_study_refuses_it(hosts):
@@ -136,10 +136,10 @@ def test_doctor_opens_the_union_and_a_study_refuses_it(hosts):
     assert "part2.h5" in hosts.run("0 1 2", *doctor, status=77)
 
 
-@pytest.mark.parametrize("rule", ["local_sgd", "diloco", "slowmo", "easgd", "gossip", "hybrid"])
+@pytest.mark.parametrize("rule", ["local_sgd", "diloco", "slowmo", "gossip", "hybrid"])
 def test_rules_weigh_replicas_by_their_samples(hosts, rule):
     """The inputs say nothing, so the best prediction is the mean target of all samples."""
-    for host, size in enumerate([900, 50, 50]):
+    for host, size in enumerate([900, 60, 40]):
         with h5py.File(hosts.root / f"{host}/mean{host}.h5", "w") as file:
             file["input"], file["target"] = np.zeros((size, 2), "f4"), np.full(size, host > 0, "f4")
     settings = "data.files=mean*.h5", "loss=mse", "batch.global=60", "train.epochs=40"

@@ -185,7 +185,7 @@ std::string missing_shard_hint(EarlierRun::Use use, const std::string& key) {
   if (use == EarlierRun::Use::predicts)
     return "pass the run directory instead of the config, without --set " + key;
   if (use == EarlierRun::Use::evaluates)
-    return "evaluate the run on all hosts, with a copy of its directory on each; or name the files to "
+    return "evaluate the run on all hosts, with a copy of its checkpoints on each; or name the files to "
            "evaluate "
            "with --set eval.files=FILES";
   return "restore the file or its host; to resume with other data, list the files in " + key;

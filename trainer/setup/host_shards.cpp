@@ -9,6 +9,8 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include "trainer/setup/compression.h"
+
 namespace lockstep::trainer {
 namespace {
 
@@ -104,10 +106,17 @@ void check_shards(const Config& config, const RunPlan& plan, const data::SourceS
   exclude(plan.balanced, "batch.balance" + needs_all, "set batch.balance to false");
   exclude(config.section("run").boolean("noise_scale"), "run.noise_scale" + needs_all,
           "set run.noise_scale to false");
-  exclude(!plan.sync.traits.weighs_replicas && !data.shards_differ.empty(),
-          fmt::format("{}, but sync.name '{}' cannot weigh replicas by their samples", data.shards_differ,
-                      plan.sync.name),
+  if (data.shards_differ.empty()) return;
+  const SyncTraits& rule = plan.sync.traits;
+  const std::string problem = fmt::format("{}, but sync.name '{}' ", data.shards_differ, plan.sync.name);
+  exclude(!rule.joins_shards, problem + "needs replicas that train on the same kind of data",
           kSynchronousHint);
+  // Compression lowers the rate at which neighbours approach each other.
+  const bool gossips =
+      std::ranges::count(rule.transfers, SyncTransfer::Route::neighbours, &SyncTransfer::route) > 0;
+  exclude(gossips && exchange_options(config, plan.sync).compression.any(),
+          problem + "with compression mixes the replicas too slowly for that",
+          std::string(kSynchronousHint) + "; or set compress.name to none");
 }
 
 std::optional<Error> norm_conflict(const SyncOptions& sync, const std::string& differ,

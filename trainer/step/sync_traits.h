@@ -75,7 +75,9 @@ struct SyncTraits {
   bool scales_deltas = false;     ///< an outer learning rate multiplies all that is compressed
   bool capturable = true;         ///< in a CUDA graph
   bool cpu_only = false;
-  bool weighs_replicas = true;                             ///< by their samples
+  /// Whether it works on shards that differ in kind: it weighs replicas by their samples, and keeps them
+  /// close.
+  bool joins_shards = true;
   std::vector<SyncTransfer> transfers = {SyncTransfer{}};  ///< all that the rule sends
 
   std::vector<Error> conflicts = {};    ///< among its own settings

@@ -149,7 +149,7 @@ class Adasum final : public LocalSteps {
 SyncTraits describe_adasum(const SyncRequest& request) {
   SyncTraits traits = periodic_traits(request);
   traits.cpu_only = traits.local();
-  traits.weighs_replicas = !traits.local();
+  traits.joins_shards = !traits.local();  // deltas have no weights
   if (traits.local())
     traits.transfers.push_back(
         {SyncTransfer::Route::doubling, SyncTransfer::Content::deltas, request.period});

@@ -93,7 +93,11 @@ class Easgd final : public LocalSteps {
   ModelCopy start_;  ///< with compression: this replica after the last synchronisation
 };
 
-SyncTraits describe_easgd(const SyncRequest& request) { return averaging_traits(request, 1, false); }
+SyncTraits describe_easgd(const SyncRequest& request) {
+  SyncTraits traits = averaging_traits(request, 1, false);
+  traits.joins_shards = !traits.local();  // each replica stays near the optimum of its own shard
+  return traits;
+}
 
 }  // namespace
 

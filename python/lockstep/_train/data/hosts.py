@@ -176,7 +176,7 @@ class Hosts:
                 f"{split.title} had {sum(earlier)} samples in the {len(earlier)} shards of this "
                 f"run, but has only {sum(sizes)} here"
             )
-            hint = "use all hosts; to evaluate, copy the run directory to each of them"
+            hint = "use all hosts; to evaluate, copy the run's checkpoints to each of them"
             raise LockstepError(message, hint, DATA)
         if split.training and sizes != earlier:
             note("the hosts have changed, so the current epoch may repeat or skip samples")
