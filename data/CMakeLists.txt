@@ -92,7 +92,7 @@ lockstep_library(
           schema/boxes/original_rows.cpp
           schema/files/file_survey.cpp
           schema/files/contents_hint.cpp
-          schema/host_union.cpp
+          schema/files/host_union.cpp
           schema/files/several_parts.cpp
           schema/open_samples.cpp
           schema/open_target.cpp
@@ -156,7 +156,7 @@ lockstep_library(
       schema/class_labels.cpp
       schema/converted_rows.cpp
       schema/files/fingerprint.cpp
-      schema/joined_tables.cpp
+      schema/files/joined_tables.cpp
       schema/hdf5_dataset.cpp
       schema/layout.cpp
       schema/boxes/read_boxes.cpp

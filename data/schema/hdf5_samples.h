@@ -8,7 +8,7 @@
 #include <string>
 #include <vector>
 
-#include "data/schema/host_union.h"
+#include "data/schema/files/host_union.h"
 #include "data/schema/split_tensors.h"
 
 namespace lockstep::data {

@@ -111,7 +111,7 @@ batch.per_rank train.epochs train.precision train.gradients train.reproducible t
 run.noise_scale run.sinks data.files data.split data.stage_in data.input data.target data.classes
 data.first_label data.boxes data.labelled_fraction data.labelled_count data.unlabelled data.*_axes
 data.shape data.crop_size data.downsample data.sharding data.lead eval.files eval.split init.weights
-eval.every_epochs
+eval.every_epochs data.scatter
 loss.*.class_weights debug.ranks_per_node debug.unsent_from batch.balance
 """.split()
     + ["device.*", "transport.*.gpu_messages"] * (DEVICE == "cuda")

@@ -1,12 +1,15 @@
 // Presets, their precedence, and the warning about rules that converge slowly.
 #include "core/config/presets.h"
 
+#include "comm/patience.h"
 #include "core/config/config_text.h"
 #include "tests/support/refusal.h"
+#include "tests/support/thread_world.h"
 #include "tests/support/unselected_notes.h"
 #include "tests/trainer/saved_runs.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/recipe/recipe.h"
+#include "trainer/setup/synchronisation.h"
 
 namespace lockstep::trainer::presets_test {
 namespace {
@@ -21,6 +24,26 @@ std::string choice(const Config& config) {
 }
 
 const std::string kPlain = "model: mlp\n", kAcross = kPlain + "preset: across_sites\n";
+
+TEST(Preset, across_sites_keeps_each_group_on_one_host) {
+  const auto groups = [](const std::vector<int>& hosts, const Overrides& overrides = {}) {
+    std::int64_t found = 0;
+    comm::run_ranks_as_threads(comm::Topology(hosts), [&](comm::World& world) {
+      comm::Control control(world.transport(comm::Deadline::kForever_s));
+      const Config config = with_site_groups(parsed(kAcross, overrides), "", control);
+      const SyncTraits rule = sync_options(config, world.size()).traits;
+      EXPECT_FALSE(rule.misfit.has_value());
+      if (world.rank() == 0) found = world.size() / rule.replica_ranks;
+    });
+    return found;
+  };
+  EXPECT_EQ(groups({0, 0, 1, 1, 2, 2}), 3);
+  EXPECT_EQ(groups({0, 1, 2, 3, 4}), 5);
+  EXPECT_EQ(groups({0, 0, 0, 0, 1, 1}), 3);
+  EXPECT_EQ(groups({0, 0, 0, 0}), 2);
+  EXPECT_EQ(groups({0, 0, 0}), 3);
+  EXPECT_EQ(groups({0, 1, 2, 3}, {"sync.hybrid.groups=2"}), 2);
+}
 
 TEST(Preset, yields_to_its_own_file_and_to_later_overrides) {
   EXPECT_EQ(choice(parsed(kPlain)), "bulk 0 none");

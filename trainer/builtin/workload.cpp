@@ -11,7 +11,7 @@
 #include "core/text.h"
 #include "data/loader/read_summary.h"
 #include "data/loader/sample_inputs.h"
-#include "data/schema/host_union.h"
+#include "data/schema/files/host_union.h"
 #include "data/schema/open_samples.h"
 #include "models/graph/whitening.h"
 #include "trainer/builtin/data_sets.h"

@@ -62,7 +62,8 @@ class Gossip final : public LocalSteps {
       choose_neighbours(options.text("graph"));
     if (site.options.exchange.compression.any()) choco_ = std::make_unique<Choco>(options, site, phases_);
     const auto ranks = static_cast<float>(site.step.collectives.size());
-    mean().set_share(weight_ / ranks);
+    // On shards, each replica leans towards its own samples, so the model weighs them as the rates do.
+    if (!site.options.replica_samples) mean().set_share(weight_ / ranks);
   }
   ~Gossip() override { mixed_by_.wait(); }
 

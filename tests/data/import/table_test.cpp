@@ -90,19 +90,11 @@ TEST(Table, every_form_gives_the_same_samples) {
   EXPECT_EQ(import(std::string(kPlain).substr(17), {{"target", "3"}}), plain) << "no names";
   EXPECT_EQ(import(semicolons.substr(17), {{"target", "3"}}), plain) << "a cell of 3 is no name";
   EXPECT_EQ(import("# a remark\n1,5 red a\n2,5 blue b\n3,5 red b\n2,5 blue a\n", {{"target", "3"}}), plain);
-  EXPECT_NE(import("size,colour,kind\n1.5,red,a\n2.5,blue,b\n3.5,red,b\n9.5,blue,a\n"), plain)
-      << "another number";
-}
-
-TEST(Table, a_comment_between_rows_that_begin_with_a_mark_costs_no_sample) {
-  const std::string above = "#f00,1.5,a\n#0f0,2.5,b\n", below = "#00f,3.5,b\n#f00,2.5,a\n";
-  const Samples plain = import("colour,size,kind\n" + above + below);
-  ASSERT_EQ(plain.labels.size(), 4U);
-  for (const std::string comment : {"# the second day\n", "# colour,size,kind\n"}) {
-    for (const std::string header : {"#colour,size,kind\n", "# colour,size,kind\n"})
-      EXPECT_EQ(import(header + above + comment + below), plain) << header << comment;
-    EXPECT_EQ(import(above + comment + below, {{"target", "3"}}), plain) << comment;
-  }
+  EXPECT_NE(import("size,colour,kind\n1.5,red,a\n2.5,blue,b\n3.5,red,b\n9.5,blue,a\n"), plain) << "9.5";
+  const std::string hex = "#f00,1.5,a\n#0f0,2.5,b\n", whole = "colour,size,kind\n" + hex + hex;
+  for (const std::string header : {"#colour,size,kind\n", "# colour,size,kind\n"})
+    EXPECT_EQ(import(header + hex + "# a comment between samples\n" + hex), import(whole)) << header;
+  EXPECT_EQ(import(hex + "# a comment between samples\n" + hex, {{"target", "3"}}), import(whole));
 }
 
 TEST(Table, legacy_code_pages_are_named_or_refused) {

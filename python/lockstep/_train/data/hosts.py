@@ -11,19 +11,17 @@ import itertools
 import os
 import socket
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 
 from ..._base.library import DATA, LockstepError
 from ..._base.messages import listing, note
 from ..recipe.script import Script
+from .datasets import Datasets
 from .samples import digest, label_of
 from .signatures import KINDS, agree, blocks_of, leaves_of, repeatable_kinds, signatures_of
 from .split import Split
-
-if TYPE_CHECKING:
-    from .source import Data
 
 DECLARATION = "dataset_is_shard"
 COMPARING_S = 5  # rank 0 reads the samples of a split for at most this long
@@ -58,11 +56,12 @@ def _traits_of(sample: Any) -> dict[str, Any]:
 class Hosts:
     """Each method answers one request, once the data is open."""
 
-    def __init__(self, data: Data) -> None:
-        self.data = data
+    def __init__(self, datasets: Datasets, trains: bool, facts: dict[str, Any]) -> None:
+        """The sizes of the shards are added to `facts`, which the run directory stores."""
+        self.datasets, self.trains, self.facts = datasets, trains, facts
 
     def _split(self, training: bool) -> Split:
-        return self.data.datasets.used[training]
+        return self.datasets.used[training]
 
     def place(self) -> str:
         """Returns a text that is equal on ranks that see the same files."""
@@ -74,8 +73,8 @@ class Hosts:
 
     def _copied_splits(self) -> list[Split]:
         """Returns the splits that are compared. Streams have been compared by their beginning."""
-        datasets = self.data.datasets
-        splits = [datasets.used[True]] if self.data.purpose == "train" else []
+        datasets = self.datasets
+        splits = [datasets.used[True]] if self.trains else []
         if not (splits and datasets.evaluates_training):
             splits += datasets.sets
         return [split for split in splits if not split.streamed]
@@ -122,8 +121,8 @@ class Hosts:
 
     def declared_shards(self) -> list[bool]:
         """Returns `training` for each split to join, which is none without the declaration."""
-        datasets = self.data.datasets
-        if not declares_shard(self.data.script):
+        datasets = self.datasets
+        if not declares_shard(self.datasets.script):
             return []
         obstacles = {
             "a stream": any(split.streamed for split in datasets.used.values()),
@@ -148,13 +147,13 @@ class Hosts:
 
     def describe(self, training: bool) -> dict[str, Any]:
         """Returns what join() needs to know of this rank's shard."""
-        task = self.data.script.task
+        task = self.datasets.script.task
         samples = len(self._split(training).dataset)
         return {"samples": samples, "classes": task.classes, "names": task.class_names}
 
     def join(self, training: bool, shards: list[dict[str, Any]]) -> None:
         """Adopts the classes of all shards, and raises if the run has had more samples."""
-        split, task = self._split(training), self.data.script.task
+        split, task = self._split(training), self.datasets.script.task
         for shard in shards:
             if shard["names"] != task.class_names:
                 names = sorted(set(shard["names"]) ^ set(task.class_names)) or task.class_names
@@ -166,11 +165,11 @@ class Hosts:
         sizes = [shard["samples"] for shard in shards]
         self._compare_with_record(split, sizes)
         if len(sizes) > 1:
-            self.data.facts.setdefault("shards", {})[split.name] = sizes
+            self.facts.setdefault("shards", {})[split.name] = sizes
             note(f"{split.title} has {sum(sizes):,} samples in {len(sizes)} shards")
 
     def _compare_with_record(self, split: Split, sizes: list[int]) -> None:
-        earlier = self.data.recorded.get("shards", {}).get(split.name, sizes)
+        earlier = self.datasets.recorded.get("shards", {}).get(split.name, sizes)
         if sum(sizes) < sum(earlier):
             message = (
                 f"{split.title} had {sum(earlier)} samples in the {len(earlier)} shards of this "

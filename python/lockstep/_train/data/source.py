@@ -41,7 +41,6 @@ class Data:
         self.defined = script.defines("dataset") or defines_stream(script)
         self.failure = LockstepError("the file defines no dataset()")
         self.facts: dict[str, Any] = {}
-        self.hosts = Hosts(self)
         self._loader: Loader | None = None
         self._supervisor: Supervisor | None = None
         self._pending = self.defined and purpose != "check"  # not opened yet
@@ -116,6 +115,7 @@ class Data:
             self._loader = Loader(
                 self.datasets, self._supervisor.workers if self._supervisor else []
             )
+            self.hosts = Hosts(self.datasets, self.purpose == "train", self.facts)
             self._report()
         if supervisor:
             supervisor.wait()

@@ -1,4 +1,4 @@
-#include "data/schema/host_union.h"
+#include "data/schema/files/host_union.h"
 
 #include <algorithm>
 #include <cstring>

@@ -1,4 +1,4 @@
-#include "data/schema/joined_tables.h"
+#include "data/schema/files/joined_tables.h"
 
 #include <algorithm>
 #include <cmath>
