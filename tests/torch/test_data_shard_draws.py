@@ -68,7 +68,7 @@ def joined_accuracies(hosts, places, settings):
 
 
 def is_within_spread(accuracy, of_seeds):
-    """Another seed on the joined file would pass this with a probability of 95 %."""
+    """Returns whether it is within three standard deviations of the seeds' mean."""
     return abs(accuracy - statistics.mean(of_seeds)) <= 3 * statistics.stdev(of_seeds)
 
 

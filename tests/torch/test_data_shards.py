@@ -123,7 +123,9 @@ def test_the_log_and_eval_cover_all_shards(hosts):
     (line,) = re.findall(
         r"^eval .*(accuracy .*samples 53)", hosts.run("0 1 2", "eval", "run"), re.M
     )
-    assert line in sharded and line in hosts.run("all", "eval", "../0/run", "--set", "data.files=part*.h5")
+    assert line in sharded and line in hosts.run(
+        "all", "eval", "../0/run", "--set", "data.files=part*.h5"
+    )
 
 
 def test_doctor_opens_the_union_and_a_study_refuses_it(hosts):

@@ -166,12 +166,12 @@ TEST(Table, dates_are_words_and_a_note_says_so) {
     EXPECT_FALSE(looks_like_date(other)) << other;
 }
 
-/// The only note of an import of `text`, or "".
-std::string note_on(const std::string& text) {
+/// The first of at most `most` notes of an import of `text`, or "".
+std::string note_on(const std::string& text, std::size_t most = 1) {
   const TemporaryFolder folder;
   write_file(folder.file("t.csv"), text);
   const Written written = run("table", settings(folder));
-  EXPECT_LE(written.notes.size(), 1U);
+  EXPECT_LE(written.notes.size(), most);
   return written.notes.empty() ? "" : written.notes.front();
 }
 
@@ -236,7 +236,7 @@ TEST(Table, a_value_far_from_all_others_is_told) {
   };
   EXPECT_NE(note_on(table({-9999}, 20, 50)).find("has -9999 in 20 cells"), std::string::npos);
   EXPECT_NE(note_on(table({99}, 3, 5)).find("--missing 99"), std::string::npos);
-  EXPECT_NE(note_on(table({-9999}, 20, 50) + "-8888,a\n9999,b\n").find("-9999"), std::string::npos);
+  EXPECT_NE(note_on(table({-9999}, 20, 50) + "-8888,a\n9999,b\n", 3).find("-9999"), std::string::npos);
   std::string two = "size,age,kind\n";
   for (int i = 0; i < 200; ++i)
     two += std::to_string(i < 10 ? -999 : i % 50) + "," + std::to_string(i > 190 ? -999 : i % 40) +

@@ -98,7 +98,7 @@ class Hosts:
             if count < size:
                 note(f"the hosts compare only {count:,} of the {size:,} samples of {split.title}")
             if blocks and len(kinds) < len(KINDS):
-                note(f"the hosts cannot compare the random parts of the samples of {split.title}")
+                note(f"the hosts cannot compare all parts of the samples of {split.title}")
             found.append({"size": size, "kinds": kinds, "blocks": blocks})
         return found
 

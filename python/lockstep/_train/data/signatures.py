@@ -10,7 +10,6 @@ from __future__ import annotations
 import ctypes
 import functools
 import math
-import numbers
 import os
 import zlib
 from collections.abc import Iterator
@@ -42,7 +41,7 @@ def leaves_of(sample: Any) -> list[Any]:
         elif type(leaf).__module__ == "numpy" and leaf.dtype.kind in "biuf":
             dtype = "float64" if leaf.dtype.kind == "f" else "int64"
             leaves.append(torch.tensor(leaf.astype(dtype, order="C")))
-        elif isinstance(leaf, float) or (isinstance(leaf, numbers.Integral) and abs(leaf) < 2**63):
+        elif isinstance(leaf, float) or (isinstance(leaf, int) and abs(leaf) < 2**63):
             leaves.append(torch.tensor(leaf))
         elif isinstance(leaf, bytes):
             leaves.append(leaf)
@@ -50,6 +49,8 @@ def leaves_of(sample: Any) -> list[Any]:
             leaves.append(leaf.encode(errors="replace"))
         elif type(leaf).__module__.startswith("PIL."):
             leaves.append(torch.frombuffer(bytearray(leaf.tobytes()), dtype=torch.uint8))
+        elif hasattr(leaf, "to_dict"):  # a graph, or a row of a data frame
+            map_leaves(collect, leaf.to_dict())
 
     map_leaves(collect, sample)
     return leaves
@@ -106,7 +107,9 @@ def signatures_of(split: Split, indices: list[int]) -> list[Signature]:
 
 def repeatable_kinds(split: Split) -> list[int]:
     """Returns the kinds of content that are the same whenever a sample is read. The others come
-    from random numbers that Lockstep cannot seed."""
+    from random numbers that Lockstep cannot seed. None is known of samples that have no leaves."""
     indices = next(blocks_of(len(split.dataset)))
     pairs = list(zip(signatures_of(split, indices), signatures_of(split, indices)))
+    if not any(number for signature, _ in pairs for number, _ in signature):
+        return []
     return [kind for kind in KINDS if all(agree(*pair, [kind]) for pair in pairs)]
