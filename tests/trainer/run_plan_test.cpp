@@ -10,8 +10,8 @@ namespace {
 using Planned = SavedRuns;
 
 TEST_F(Planned, all_conflicts_are_listed_without_reading_data) {
-  const Config wrong = config({"data.files=nowhere.h5", "sync.name=hybrid", "sync.hybrid.groups=2",
-                               "compress=dgc", "model.layers.synchronised_norm=true", "train.patience=2",
+  const Config wrong = config({"data.files=nowhere.h5", "sync.name=hybrid", "compress=dgc",
+                               "model.layers.synchronised_norm=true", "train.patience=2",
                                "batch.microbatch=0", "train.precision=tf32"});
   EXPECT_EQ(plan_run(wrong, {3, DeviceKind::cpu}).conflicts.size(), 7U);
   EXPECT_EQ(plan_run(wrong, {}).conflicts.size(), 3U);  // those that hold on any ranks and devices

@@ -12,9 +12,33 @@
 #include "trainer/sync/registry.h"
 
 namespace lockstep::trainer {
+namespace {
+
+constexpr const char* kGroupsKey = "sync.hybrid.groups";
+
+bool has_site_groups(const Config& config) {
+  const Config asked = config.untracked();
+  return asked.part_name("sync") == "hybrid" && asked.part_name("preset") == "across_sites" &&
+         !asked.part("sync").boolean("asynchronous");
+}
+
+Config with_groups(const Config& config, int groups) {
+  return config.with({std::string(kGroupsKey) + "=" + std::to_string(groups) + " # " + kAutomaticOrigin});
+}
+
+/// The settings of the rule. If the default of two sites does not divide the ranks, the next number does.
+Options rule_settings(const Config& config, int ranks) {
+  const Options settings = config.part("sync");
+  if (ranks == 1 || ranks % 2 == 0 || !has_site_groups(config) || settings.given("groups")) return settings;
+  int groups = 3;
+  while (ranks % groups != 0) ++groups;
+  return with_groups(config, groups).part("sync");
+}
+
+}  // namespace
 
 SyncOptions sync_options(const Config& config, int ranks, bool resumed) {
-  SyncOptions sync{.name = config.part_name("sync"), .settings = config.part("sync")};
+  SyncOptions sync{.name = config.part_name("sync"), .settings = rule_settings(config, ranks)};
   const Options common = config.section("sync").used_if(
       synchronisers().row(sync.name).traits.is_periodic,
       "sync.name '" + sync.name + "' communicates in every step; a rule such as local_sgd has a period");
@@ -31,23 +55,17 @@ SyncOptions sync_options(const Config& config, int ranks, bool resumed) {
 }
 
 Config with_site_groups(const Config& config, const std::string& resumed, comm::Control& control) {
-  constexpr const char* kGroups = "sync.hybrid.groups";
   const comm::Topology hosts = control.collectives().topology();
-  const Config asked = config.untracked();
-  if (hosts.nodes() == 1 || asked.part_name("preset") != "across_sites" ||
-      asked.part_name("sync") != "hybrid" || asked.part("sync").boolean("asynchronous") ||
-      set_by_user(asked, kGroups))
-    return config;
+  if (hosts.nodes() == 1 || !has_site_groups(config) || set_by_user(config, kGroupsKey)) return config;
   // A run that began with the default keeps it, because other groups would restart its replicas.
   const std::string stored = control.broadcast(
       control.rank() == 0 && !resumed.empty() ? read_small_file(resumed + "/" + kConfigFile) : "");
   for (const YamlLeaf& leaf : stored.empty() ? std::vector<YamlLeaf>() : yaml_leaves(stored, kConfigFile))
-    if (leaf.path == kGroups && leaf.comment == kDefaultOrigin) return config;
+    if (leaf.path == kGroupsKey && leaf.comment == kDefaultOrigin) return config;
   int members = hosts.ranks();
   for (int rank = 1; rank < hosts.ranks(); ++rank)
     if (hosts.node_of(rank) != hosts.node_of(rank - 1)) members = std::gcd(members, rank);
-  return config.with(
-      {std::string(kGroups) + "=" + std::to_string(hosts.ranks() / members) + " # " + kAutomaticOrigin});
+  return with_groups(config, hosts.ranks() / members);
 }
 
 void fit_buckets(StepOptions& options, const SlotLayout& trainable) {

@@ -13,9 +13,8 @@ namespace {
 
 constexpr Setting kHybridSettings[] = {
     {"groups", SettingType::integer, "2",
-     "number of groups of consecutive ranks; must divide the number of ranks unless asynchronous; if it is "
-     "not set "
-     "and the ranks are odd: their least divisor; with preset across_sites on several hosts: one per host",
+     "number of groups of consecutive ranks; must divide the number of ranks unless asynchronous; preset "
+     "across_sites chooses it if it is not set",
      "[1,inf)"},
     {"staleness", SettingType::integer, "4",
      "maximum number of updates that the parameter servers apply between a group's read and its own update; "
@@ -46,13 +45,6 @@ int nearest_divisor(int number, std::int64_t wanted) {
   return best;
 }
 
-/// The least one above 1.
-int least_divisor(int number) {
-  int divisor = 2;
-  while (number % divisor != 0) ++divisor;
-  return divisor;
-}
-
 std::unique_ptr<Synchroniser> make_hybrid(const Options& options, const SyncContext& site) {
   return site.options.sync.traits.asynchronous ? make_asynchronous_hybrid(site)
                                                : make_synchronous_hybrid(options, site);
@@ -62,9 +54,7 @@ SyncTraits describe_hybrid(const SyncRequest& request) {
   const Options& options = request.settings;
   if (options.boolean("asynchronous")) return describe_asynchronous_hybrid(request);
   const int ranks = request.ranks;
-  const std::int64_t asked = ranks == 1                ? 1
-                             : options.given("groups") ? options.integer("groups")
-                                                       : least_divisor(ranks);
+  const std::int64_t asked = ranks == 1 ? 1 : options.integer("groups");
   const int groups = nearest_divisor(ranks, asked);
   SyncTraits traits;
   if (!options.integers("sizes").empty() || options.integer("servers") > 0 || !options.text("replay").empty())
