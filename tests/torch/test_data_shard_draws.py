@@ -24,9 +24,10 @@ RULES = [
     *(
         f"sync.name={name}"
         for name in (
-            "bulk delayed bounded_staleness local_sgd diloco slowmo gossip easgd adasum hybrid"
+            "bulk delayed bounded_staleness local_sgd diloco slowmo gossip easgd adasum"
         ).split()
     ),
+    "sync={name: hybrid, hybrid: {groups: 3}}",
     "preset=across_sites",
 ]
 COMPRESSORS = "none", "bf16", "int8", "int4", "topk", "powersgd"

@@ -145,7 +145,9 @@ def test_rules_weigh_replicas_by_their_samples(hosts, rule):
         with h5py.File(hosts.root / f"{host}/mean{host}.h5", "w") as file:
             file["input"], file["target"] = np.zeros((size, 2), "f4"), np.full(size, host > 0, "f4")
     settings = "data.files=mean*.h5", "loss=mse", "batch.global=60", "train.epochs=40"
-    hosts.train("0 1 2", "run", *settings, "rate.peak=0.005", f"sync.name={rule}")
+    hosts.train(
+        "0 1 2", "run", *settings, "rate.peak=0.005", "sync.hybrid.groups=3", f"sync={rule}"
+    )
     hosts.run("0", "predict", "run", "mean0.h5", "--output", "p.csv")
     prediction = float((hosts.root / "0/p.csv").read_text().split()[-1].split(",")[-1])
     assert prediction == pytest.approx(0.1, abs=0.03)  # equal weights give 0.67
