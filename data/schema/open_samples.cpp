@@ -14,6 +14,7 @@
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/check_labels.h"
 #include "data/schema/class_labels.h"
+#include "data/schema/files/joined_tables.h"
 #include "data/schema/files/several_parts.h"
 #include "data/schema/hdf5_samples.h"
 #include "data/schema/layout.h"
@@ -242,6 +243,12 @@ struct Conversion {
     pair = boxes                    ? boxes->pair()
            : how.trained != nullptr ? find_pair_like(*how.trained, parts.front(), how.settings)
                                     : find_pair(parts.front(), how.settings);
+    if (how.hosts != nullptr)  // each kind takes other collective steps
+      how.hosts->require_same(parts.front().file.path(),
+                              boxes  ? "boxes"
+                              : pair ? "targets"
+                                     : "no targets",
+                              "give all shards the same datasets");
     if (boxes) {
       boxes->convert_all(parts, alignment);
     } else if (pair) {
@@ -282,6 +289,7 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
                          : open_parts(paths, split, how.split_key, wanted_by(how), *cache);
   std::vector<std::string> notes{how.note};
   if (!on_demand) join_halves(parts, {settings.text("input"), settings.text("target")}, notes);
+  if (!on_demand && how.import_output.empty()) notes.push_back(join_tables(parts, how.trained, how.hosts));
   check_meaning(parts, how.trained);
   for (SplitPart& part : parts)  // data.classes also replaces an attribute that is no number
     if (settings.integer("classes") > 0 &&

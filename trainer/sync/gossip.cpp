@@ -7,7 +7,7 @@
 // that all gradients count equally. Replicas start identical, so the weights can be the stationary ones from
 // the first step, and are never sent.
 //
-// Mixing weights replicas, not samples, so a rank with more microbatches uses a larger learning rate.
+// Mixing weights replicas, not samples, so a rank with more samples uses a larger learning rate.
 #include <memory>
 #include <string>
 #include <vector>
@@ -62,7 +62,8 @@ class Gossip final : public LocalSteps {
       choose_neighbours(options.text("graph"));
     if (site.options.exchange.compression.any()) choco_ = std::make_unique<Choco>(options, site, phases_);
     const auto ranks = static_cast<float>(site.step.collectives.size());
-    mean().set_share(weight_ / ranks);
+    // On shards, each replica leans towards its own samples, so the model weighs them as the rates do.
+    if (!site.options.replica_samples) mean().set_share(weight_ / ranks);
   }
   ~Gossip() override { mixed_by_.wait(); }
 
@@ -105,7 +106,9 @@ class Gossip final : public LocalSteps {
   /// The factor of the learning rate that gives all samples the same weight.
   [[nodiscard]] float rate_factor() const {
     const StepOptions& options = site().options;
-    return static_cast<float>(site().step.collectives.size()) * static_cast<float>(options.microbatches) /
+    const auto ranks = static_cast<float>(site().step.collectives.size());
+    if (options.replica_samples) return ranks * *options.replica_samples / weight_;
+    return ranks * static_cast<float>(options.microbatches) /
            static_cast<float>(options.global_microbatches) / weight_;
   }
 

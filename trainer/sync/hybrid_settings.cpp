@@ -13,7 +13,9 @@ namespace {
 
 constexpr Setting kHybridSettings[] = {
     {"groups", SettingType::integer, "2",
-     "number of groups of consecutive ranks; must divide the number of ranks unless asynchronous", "[1,inf)"},
+     "number of groups of consecutive ranks; must divide the number of ranks unless asynchronous; preset "
+     "across_sites chooses it if it is not set",
+     "[1,inf)"},
     {"staleness", SettingType::integer, "4",
      "maximum number of updates that the parameter servers apply between a group's read and its own update; "
      "0: apply the deltas of all groups as one update; if asynchronous, the default is 4 x groups",

@@ -90,8 +90,11 @@ TEST(Table, every_form_gives_the_same_samples) {
   EXPECT_EQ(import(std::string(kPlain).substr(17), {{"target", "3"}}), plain) << "no names";
   EXPECT_EQ(import(semicolons.substr(17), {{"target", "3"}}), plain) << "a cell of 3 is no name";
   EXPECT_EQ(import("# a remark\n1,5 red a\n2,5 blue b\n3,5 red b\n2,5 blue a\n", {{"target", "3"}}), plain);
-  EXPECT_NE(import("size,colour,kind\n1.5,red,a\n2.5,blue,b\n3.5,red,b\n9.5,blue,a\n"), plain)
-      << "another number";
+  EXPECT_NE(import("size,colour,kind\n1.5,red,a\n2.5,blue,b\n3.5,red,b\n9.5,blue,a\n"), plain) << "9.5";
+  const std::string hex = "#f00,1.5,a\n#0f0,2.5,b\n", whole = "colour,size,kind\n" + hex + hex;
+  for (const std::string header : {"#colour,size,kind\n", "# colour,size,kind\n"})
+    EXPECT_EQ(import(header + hex + "# a comment between samples\n" + hex), import(whole)) << header;
+  EXPECT_EQ(import(hex + "# a comment between samples\n" + hex, {{"target", "3"}}), import(whole));
 }
 
 TEST(Table, legacy_code_pages_are_named_or_refused) {
@@ -163,12 +166,12 @@ TEST(Table, dates_are_words_and_a_note_says_so) {
     EXPECT_FALSE(looks_like_date(other)) << other;
 }
 
-/// The only note of an import of `text`, or "".
-std::string note_on(const std::string& text) {
+/// The first of at most `most` notes of an import of `text`, or "".
+std::string note_on(const std::string& text, std::size_t most = 1) {
   const TemporaryFolder folder;
   write_file(folder.file("t.csv"), text);
   const Written written = run("table", settings(folder));
-  EXPECT_LE(written.notes.size(), 1U);
+  EXPECT_LE(written.notes.size(), most);
   return written.notes.empty() ? "" : written.notes.front();
 }
 
@@ -223,7 +226,7 @@ TEST(Table, declared_codes_are_missing_values_in_any_spelling) {
   EXPECT_EQ(import("size;kind\n1,5;a\n-200.000;b\n", codes).inputs, (std::vector<float>{1, -1}));
 }
 
-TEST(Table, a_frequent_value_far_from_all_others_is_told) {
+TEST(Table, a_value_far_from_all_others_is_told) {
   const auto table = [](const std::vector<int>& codes, int cells, int values) {
     std::string text = "size,kind\n";
     for (int i = 0; i < 200; ++i) text += std::to_string(i * 7 % values) + (i % 2 == 0 ? ",a\n" : ",b\n");
@@ -233,14 +236,15 @@ TEST(Table, a_frequent_value_far_from_all_others_is_told) {
   };
   EXPECT_NE(note_on(table({-9999}, 20, 50)).find("has -9999 in 20 cells"), std::string::npos);
   EXPECT_NE(note_on(table({99}, 3, 5)).find("--missing 99"), std::string::npos);
-  EXPECT_NE(note_on(table({-9999}, 20, 50) + "-8888,a\n9999,b\n").find("-9999"), std::string::npos);
+  EXPECT_NE(note_on(table({-9999}, 20, 50) + "-8888,a\n9999,b\n", 3).find("-9999"), std::string::npos);
   std::string two = "size,age,kind\n";
   for (int i = 0; i < 200; ++i)
     two += std::to_string(i < 10 ? -999 : i % 50) + "," + std::to_string(i > 190 ? -999 : i % 40) +
            (i % 2 == 0 ? ",a\n" : ",b\n");
   EXPECT_NE(note_on(two).find("'size' has -999 in 10 cells, far from its other values (also in 1 more"),
             std::string::npos);
-  for (const std::string& ordinary : {table({-9999}, 1, 50), table({60}, 20, 50), table({4}, 20, 2)})
+  EXPECT_NE(note_on(table({-999}, 1, 50)).find("has -999 in 1 cell,"), std::string::npos);
+  for (const std::string& ordinary : {table({100}, 1, 50), table({60}, 20, 50), table({4}, 20, 2)})
     EXPECT_EQ(note_on(ordinary), "");
 }
 

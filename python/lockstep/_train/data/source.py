@@ -18,6 +18,7 @@ from .datamodule import define_dataset
 from .datasets import LONGEST_STREAM, Datasets, DataSettings
 from .evaluation_split import Choice
 from .generators import preserving
+from .hosts import Hosts
 from .loader import Loader
 from .samplers import defines_sampler
 from .streams import defines_stream
@@ -114,6 +115,7 @@ class Data:
             self._loader = Loader(
                 self.datasets, self._supervisor.workers if self._supervisor else []
             )
+            self.hosts = Hosts(self.datasets, self.purpose == "train", self.facts)
             self._report()
         if supervisor:
             supervisor.wait()
