@@ -4,8 +4,8 @@
 Each trainer runs one of its own recipes with a tiny model, by its own command, on two emulated
 hosts of CPUs: without a limit to find the link with the ratio R, and then on that link without and
 with LOCKSTEP=auto. ENVIRONMENTS has a virtual environment for each trainer, named like its package,
-with DeepSpeed and Lockstep. Those of LlamaFactory and Axolotl have their repository in `source`.
-TRL uses the DeepSpeed config of LlamaFactory.
+with DeepSpeed and Lockstep. That of LlamaFactory has its repository in `source`, whose DeepSpeed
+config TRL also uses.
 """
 
 from __future__ import annotations
@@ -21,13 +21,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-import yaml
 from launchers import HERE, SLOW_LINK
 
 # The trainers get no GPU, no network beyond the link, and one thread.
 VARIABLES = (
     "DS_ACCELERATOR=cpu OMP_NUM_THREADS=1 GLOO_SOCKET_IFNAME=eth0 HF_HUB_OFFLINE=1 "
-    f"AXOLOTL_DO_NOT_TRACK=1 PYTHONUNBUFFERED=1 PYTHONPATH={HERE}/cpu_deepspeed "
+    f"PYTHONUNBUFFERED=1 PYTHONPATH={HERE}/cpu_deepspeed "
     "NNODES=2 NPROC_PER_NODE=1 MASTER_ADDR=n1 MASTER_PORT=29500"
 )
 TORCHRUN = "--nnodes 2 --nproc_per_node 1 --node_rank $NODE_RANK --master_addr n1"
@@ -55,31 +54,6 @@ def swift(_: Path, inputs: Path, steps: int) -> str:
     )
 
 
-def axolotl(home: Path, inputs: Path, steps: int) -> str:
-    """The recipe is examples/llama-3/fft-8b.yaml, without what needs a GPU, such as bf16."""
-    recipe = yaml.safe_load((home / "source/examples/llama-3/fft-8b.yaml").read_text())
-    for key in "special_tokens", "evals_per_epoch", "saves_per_epoch":
-        recipe.pop(key, None)
-    recipe.update(
-        base_model=f"{inputs}/model",
-        datasets=[{"path": f"{inputs}/data/alpaca.json", "type": "alpaca"}],
-        deepspeed=f"{home}/source/deepspeed_configs/zero3.json",
-        max_steps=steps,
-        val_set_size=0,
-        sequence_len=256,
-        sample_packing=False,
-        micro_batch_size=8,
-        gradient_accumulation_steps=2,
-        gradient_checkpointing=False,
-        optimizer="adamw_torch",
-        attn_implementation="sdpa",
-        bf16=False,
-        dataset_num_proc=1,
-    )
-    (path := inputs / f"axolotl-{steps}.yaml").write_text(yaml.safe_dump(recipe))
-    return f"ACCELERATE_USE_CPU=true axolotl train {path} --launcher torchrun -- {TORCHRUN}"
-
-
 def trl(home: Path, inputs: Path, steps: int) -> str:
     config = home.parent / "llamafactory/source/examples/deepspeed/ds_z3_config.json"
     return (
@@ -92,7 +66,6 @@ def trl(home: Path, inputs: Path, steps: int) -> str:
 TRAINERS: dict[str, Callable[[Path, Path, int], str]] = {
     "llamafactory": llamafactory,
     "ms-swift": swift,
-    "axolotl": axolotl,
     "trl": trl,
 }
 
