@@ -2,6 +2,7 @@
 #include "cli/bench_collectives.h"
 
 #include <algorithm>
+#include <array>
 #include <cstdio>
 #include <map>
 #include <optional>
@@ -37,6 +38,17 @@ std::int64_t bytes_of(const std::string& text) {
               "give a number of bytes, optionally with the suffix K, M or G");
 }
 
+/// An option of nccl-tests of which only the default is supported.
+struct FixedOption {
+  const char *names, *meaning, *value;
+};
+constexpr std::array kFixedOptions{FixedOption{"o,op", "reduction", "sum"},
+                                   FixedOption{"t,nthreads", "threads per rank", "1"},
+                                   FixedOption{"m,agg_iters", "aggregated operations", "1"},
+                                   FixedOption{"z,blocking", "barriers between iterations", "0"},
+                                   FixedOption{"p,parallel_init", "parallel initialisation", "0"},
+                                   FixedOption{"G,cudagraph", "replays of a CUDA graph", "0"}};
+
 void add_sweep_options(cxxopts::Options& options) {
   const auto text = [](const char* value) { return cxxopts::value<std::string>()->default_value(value); };
   const auto number = [](const char* value) { return cxxopts::value<int>()->default_value(value); };
@@ -48,12 +60,12 @@ void add_sweep_options(cxxopts::Options& options) {
       cxxopts::value<std::string>());
   add("n,iters,iterations", "timed iterations per size", number("10"));
   add("w,warmup_iters,warmup", "warm-up iterations per size", number("2"));
-  add("d,datatype,type", "data type: f32, f64, bf16 or i32, or their names in nccl-tests", text("f32"));
+  add("d,datatype,type", "data type: f32, f64, f16, bf16 or i32, or their names in nccl-tests", text("f32"));
   add("c,check", "0: do not check the results", number("1"));
   add("r,root", "root of a broadcast", number("0"));
-  add("o,op", "reduction; only sum", text("sum"));
   add("g,ngpus", "GPUs per rank; only 1. It selects GPUs if there are any", number("1"));
-  add("t,nthreads", "threads per rank; only 1", number("1"));
+  for (const FixedOption& each : kFixedOptions)
+    add(each.names, std::string(each.meaning) + "; only " + each.value, text(each.value));
 }
 
 void add_algorithm_options(cxxopts::Options& options) {
@@ -94,18 +106,23 @@ cxxopts::Options collective_usage(CollectiveKind kind) {
 }
 
 Dtype element_type_called(const std::string& name) {
-  const std::map<std::string, Dtype> of_nccl_tests{
-      {"float", Dtype::f32}, {"double", Dtype::f64}, {"bfloat16", Dtype::bf16}, {"int32", Dtype::i32}};
+  const std::map<std::string, Dtype> of_nccl_tests{{"half", Dtype::f16},
+                                                   {"float", Dtype::f32},
+                                                   {"double", Dtype::f64},
+                                                   {"bfloat16", Dtype::bf16},
+                                                   {"int32", Dtype::i32}};
   const auto found = of_nccl_tests.find(name);
   return found != of_nccl_tests.end() ? found->second : dtype_named(name);
 }
 
 comm::AllreduceBench sweep_of(const cxxopts::ParseResult& given, CollectiveKind kind) {
-  if (given["ngpus"].as<int>() != 1 || given["nthreads"].as<int>() != 1)
-    throw Error(Fault::config, "each rank has one thread and at most one GPU, so -g and -t must be 1",
+  if (given["ngpus"].as<int>() != 1)
+    throw Error(Fault::config, "each rank has at most one GPU, so -g must be 1",
                 "start one rank per GPU, as with --ranks gpu");
-  if (given["op"].as<std::string>() != "sum")
-    throw Error(Fault::config, "the benchmark has only the reduction 'sum'", "omit -o");
+  for (const FixedOption& each : kFixedOptions)
+    if (const std::string letter(each.names, 1); given[letter].as<std::string>() != each.value)
+      throw Error(Fault::config, "the benchmark supports only -" + letter + " " + each.value,
+                  "omit -" + letter);
   comm::AllreduceBench bench;
   bench.call = {.kind = kind, .root = given["root"].as<int>()};
   bench.min_bytes = bytes_of(given["min"].as<std::string>());
@@ -183,8 +200,10 @@ int bench_collective(Context& context, comm::BenchedCall::Kind kind) {
   if (const auto code = start_ranks(context, requested_ranks(*words))) return *code;
   const std::shared_ptr<comm::World> network = bench_network_of(context.world(), given);
   comm::World& world = *network;
-  bench.lent_memory = given.count("own-memory") == 0;
   bench.device = device_of_buffers(given, context.world());
+  // Of the CPUs' collectives, only the all-reduce uses lent memory, whose small pages slow messages down.
+  const bool can_use_lent = kind == CollectiveKind::all_reduce || bench.device.kind != DeviceKind::cpu;
+  bench.lent_memory = can_use_lent && given.count("own-memory") == 0;
   bench.schedules = wanted_schedules(world, given, bench.device, kind);
   bench.transport = bench_transport(given);
   if (given.count("compress") > 0) return bench_averages(world, given, bench);

@@ -35,7 +35,7 @@ struct AllreduceBench {
   std::int64_t factor = 4;  ///< from one size to the next
   int warmup = 2;
   int iterations = 10;
-  Dtype dtype = Dtype::f32;  ///< f32, f64, bf16 or i32
+  Dtype dtype = Dtype::f32;  ///< f32, f64, f16, bf16 or i32
   double deadline_s = 60;
   Device device = {};              ///< of this rank's arrays
   std::string transport = "auto";  ///< with settings: "mpi:gpu_messages=staged"

@@ -13,8 +13,8 @@
 namespace lockstep::comm {
 namespace {
 
-/// A prime, so that shifted chunks show; small where bf16 holds integers up to 256 only.
-std::int64_t period_of(Dtype dtype) { return dtype == Dtype::bf16 ? 3 : 251; }
+/// A prime, so that shifted chunks show; small for the 16-bit types, which hold only small integers exactly.
+std::int64_t period_of(Dtype dtype) { return size_of(dtype) == 2 ? 3 : 251; }
 
 /// Calls body with a null pointer of the element type.
 template <class Body>
@@ -26,15 +26,18 @@ void with_type(Dtype dtype, Body&& body) {
       return body(static_cast<double*>(nullptr));
     case Dtype::bf16:
       return body(static_cast<Bf16*>(nullptr));
+    case Dtype::f16:
+      return body(static_cast<F16*>(nullptr));
     case Dtype::i32:
       return body(static_cast<std::int32_t*>(nullptr));
     default:
       throw Error(Fault::config, fmt::format("the benchmark cannot use type {}", name_of(dtype)),
-                  "use f32, f64, bf16 or i32");
+                  "use f32, f64, f16, bf16 or i32");
   }
 }
 
 double number(Bf16 x) { return static_cast<double>(static_cast<float>(x)); }
+double number(F16 x) { return static_cast<double>(static_cast<float>(x)); }
 template <class T>
 double number(T x) {
   return static_cast<double>(x);
@@ -108,7 +111,7 @@ std::int64_t Pattern::count_unlike(FlatSpan data, int rank, std::int64_t first) 
 void Pattern::check(int ranks, Dtype dtype) {
   with_type(dtype, [](auto*) {});
   // The largest sum, ranks * (period - 1), must be an exact integer of the type.
-  const std::int64_t exact = dtype == Dtype::bf16 ? 256 : 1 << 24;
+  const std::int64_t exact = size_of(dtype) == 2 ? 256 : 1 << 24;
   if (ranks * (period_of(dtype) - 1) > exact) {
     throw Error(Fault::config,
                 fmt::format("all-reduce results over {} ranks are not exact in {}", ranks, name_of(dtype)),

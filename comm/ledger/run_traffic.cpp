@@ -12,8 +12,6 @@ namespace lockstep::comm {
 namespace {
 
 constexpr std::size_t kRememberedSteps = 1024;
-/// Earlier steps allocate, compile and rebuild DDP's buckets.
-constexpr std::int64_t kFirstTypicalStep = 3;
 
 bool saves_bytes(double exact_bytes, double sent_bytes) {
   return sent_bytes < (1 - kNegligibleTraffic) * exact_bytes;
@@ -80,7 +78,7 @@ void RunTraffic::set_wait(std::int64_t step, double seconds) {
 
 void RunTraffic::set_time(Measure& measure, std::int64_t step, double seconds) {
   const std::int64_t age = steps_ - step;
-  if (step < kFirstTypicalStep || age < 0 || age >= std::ssize(latest_)) return;
+  if (step < measure.first_step || age < 0 || age >= std::ssize(latest_)) return;
   Step& timed = *(latest_.rbegin() + age);
   timed.*measure.time = seconds;
   const bool is_exact = timed.exact_bytes > 0 && !saves_bytes(timed.exact_bytes, timed.sent_bytes);

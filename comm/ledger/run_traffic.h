@@ -56,6 +56,7 @@ class RunTraffic {
   /// One of the two times of a step, and the first steps with that time that have saved nothing.
   struct Measure {
     std::optional<double> Step::*time;
+    std::int64_t first_step = 0;  ///< the earlier ones are not typical
     std::vector<Step> exact = {};
   };
 
@@ -70,7 +71,8 @@ class RunTraffic {
   std::int64_t steps_ = 0, steps_at_level_ = 0;
   std::string level_;
   std::deque<Step> latest_;  ///< the last one is step `steps_`
-  Measure durations_{&Step::seconds}, waits_{&Step::wait_s};
+  /// Step 2 still allocates, compiles and rebuilds DDP's buckets, but that hardly changes its wait.
+  Measure durations_{&Step::seconds, 3}, waits_{&Step::wait_s, 2};
 };
 
 }  // namespace lockstep::comm

@@ -243,6 +243,7 @@ TEST_F(Bench, other_collectives_are_checked_and_have_the_bus_bandwidths_of_nccl_
     }
     EXPECT_EQ(rows.back().at("count"), name == "broadcast" ? 499 : 166);
   }
+  EXPECT_EQ(rows("-b 1K -e 1K -d half -z 0 -m 1 -G 0 --schedule ring", 3).at(0).at("wrong"), 0);
   expect_refused(shell("$L bench broadcast -r 1"), 2, {"root 1", "0 to 0"});
   expect_refused(shell("$L bench allgather -g 8"), 2, {"-g", "--ranks gpu"});
   expect_refused(shell("$L bench reducescatter -o max"), 2, {"sum"});

@@ -80,7 +80,7 @@ void run_on_hosts(comm::Control& control, const std::function<void()>& work) {
   try {
     work();
   } catch (const OtherHostFailed& failed) {
-    throw failed.error();
+    throw comm::SharedError(failed.error());
   } catch (const Error& error) {
     if (error.fault() == Fault::communication) throw;
     own = error;

@@ -201,6 +201,22 @@ void convert_table(SplitPart& part, const ImportedTable& wanted) {
   part.known["target_deviation"] = fmt::format("{}", theirs.back().deviation);
 }
 
+/// Returns a note on the first category of an input column that the training data lacks, or "".
+std::string unknown_category_note(const std::vector<ImportedTable>& tables, const ImportedTable& trained) {
+  const std::vector<TableColumn> known = all_columns(trained);
+  for (const ImportedTable& table : tables) {
+    const std::vector<TableColumn> own = all_columns(table);
+    const std::vector<std::size_t> places = match_columns(table, trained);
+    for (std::size_t i = 0; i + 1 < own.size(); ++i)
+      for (const std::string& word : own[i].words)
+        if (std::ranges::count(known[places[i]].words, word) == 0)
+          return fmt::format(
+              "the training data lacks the category '{}' of the column '{}', so it has no feature",
+              excerpt(word), excerpt(own[i].name));
+  }
+  return {};
+}
+
 }  // namespace
 
 std::string join_tables(std::vector<SplitPart>& parts, const Dataset* trained, const Hosts* hosts) {
@@ -215,12 +231,11 @@ std::string join_tables(std::vector<SplitPart>& parts, const Dataset* trained, c
     return {};
   if (!follows) wanted.schema = joined_schema(imported_tables(parts, hosts, true));
   for (SplitPart& part : parts) convert_table(part, wanted);
-  return follows ? "the evaluated table is converted to the encoding of the training data, in which other "
-                   "categories have no feature"
-                 : fmt::format(
-                       "the {} tables were imported separately, and are converted to the statistics and "
-                       "categories of their union",
-                       tables.size());
+  if (follows) return unknown_category_note(tables, wanted);
+  return fmt::format(
+      "the {} tables were imported separately, and are converted to the statistics and categories of their "
+      "union",
+      tables.size());
 }
 
 }  // namespace lockstep::data

@@ -10,8 +10,8 @@
 namespace lockstep::data {
 
 /// Converts the `parts` to the encoding of `trained`, or without it to that of their union. With `hosts`, it
-/// is collective, and the union is that of all hosts. Returns a note, or nothing if no part has changed.
-/// Throws Fault::data if the tables have different columns.
+/// is collective, and the union is that of all hosts. Returns a note on a union, or on a category that
+/// `trained` lacks. Throws Fault::data if the tables have different columns.
 [[nodiscard]] std::string join_tables(std::vector<SplitPart>& parts, const Dataset* trained,
                                       const Hosts* hosts);
 

@@ -113,7 +113,7 @@ TEST(PatternCheck, allows_ranks_as_long_as_the_largest_sum_is_exact) {
 }
 
 TEST(PatternCheck, types_that_no_sum_takes_are_refused_by_name) {
-  for (const Dtype dtype : {Dtype::u8, Dtype::u16, Dtype::i64, Dtype::f16})
+  for (const Dtype dtype : {Dtype::u8, Dtype::u16, Dtype::i64})
     expect_error(Fault::config, {std::string(name_of(dtype))}, [&] { Pattern::check(2, dtype); });
 }
 

@@ -54,9 +54,10 @@ class Counting:
                 if model.process_group is call.group and call.tensors[0].is_floating_point():
                     return GRADIENTS, ddp.sources[model]
         elif DDP_BUFFERS.endswith(f".{caller.f_code.co_name}"):
-            self.ledger.set_owner(source, lambda: "DDP")
+            self.ledger.set_owner(source, "DDP")
             return BUFFERS, source
-        self.ledger.set_owner(source, calling_owner)
+        if source not in self.ledger.owners:
+            self.ledger.set_owner(source, calling_owner())
         return self._kind_of(call, line), source
 
     def _kind_of(self, call: Call, line: str) -> str:

@@ -97,12 +97,11 @@ class Ledger:
             check(-entry._id)
         return entry
 
-    def set_owner(self, source: str, find: Callable[[], str]) -> None:
-        """Notes the component that a source belongs to, unless that is known."""
-        if source not in self.owners:
-            self.owners[source] = owner = find()
-            if owner:
-                self._native.ask("set_owner", source=_printable(source), owner=owner)
+    def set_owner(self, source: str, owner: str) -> None:
+        """Notes the component that a source belongs to."""
+        if self.owners.get(source) != owner:
+            self.owners[source] = owner
+            self._native.ask("set_owner", source=_printable(source), owner=owner)
 
     def end_step(self, counts_next: bool) -> None:
         dropped = POINTER(c_int64)()

@@ -107,7 +107,10 @@ class Context:
             output.detail(selection + scope)
             return
         topic = "exact" if "selects none" in selection else "compressed"
-        output.remark(topic, selection + scope, brief=selection.partition(". ")[0])
+        brief, _, reason = selection.partition(". ")
+        if topic == "exact" and reason.startswith("Compressing would not"):
+            brief = f"{self.label} selects none for now, because compressing would not be faster"
+        output.remark(topic, selection + scope, brief)
 
     def announce_start(self, level: str) -> None:
         """Logs once that `auto` continues with the level of the last stop."""

@@ -69,7 +69,8 @@ class Receipt(Observer):
         has_probed = totals["sent_bytes"] > (1 + NEGLIGIBLE) * totals["exact_bytes"]
         is_auto = self.context.options.compression.levels
         reason = "; the rest has measured the link" if has_probed and is_auto else ""
-        return f"this run has {text}{reason}"
+        place = "on the simulated link, " if self.context.options.simulated_link else ""
+        return f"{place}this run has {text}{reason}"
 
     def _steady_steps(self) -> str:
         """Returns the share of the last steps, and what they send most of if they send several

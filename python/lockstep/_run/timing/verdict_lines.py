@@ -26,7 +26,7 @@ class VerdictLines(NamedTuple):
         """Returns the most informative form that fits on a brief terminal."""
         start = f"verdict: {self.cause}"
         if self.gain:
-            start += f", which costs {100 * self.gain:.0f} % of the run time"
+            start += f", which costs {100 * self.gain:.0f} % of the steps' time"
         forms = [f"verdict: {self.whole}"]
         if self.remedy:
             forms.append(f"{start}. Remedy: {self.remedy.partition('; ')[0]}")
