@@ -102,7 +102,8 @@ class DoubleTree final : public Schedule {
   static std::int64_t longer_half(std::int64_t count) { return count - count / 2; }
 
   std::int64_t rounds(const Topology& topology, std::int64_t count) const {
-    return pieces(longer_half(count), length_of(topology, count)) + 2 * tree_depth(topology.ranks()) - 1;
+    return pieces(longer_half(count), length_of(topology, count)) +
+           std::int64_t{2} * tree_depth(topology.ranks()) - 1;
   }
 
   static void add_segment(Plan& plan, const TreePlace& place, int deepest, std::int64_t segment,
