@@ -25,7 +25,7 @@ using CollectiveKind = comm::BenchedCall::Kind;
 
 /// "64K", "16M", "1G" or plain bytes.
 std::int64_t bytes_of(const std::string& text) {
-  constexpr double kMost = 1LL << 60;
+  constexpr double kMost = 0x1p60;
   const std::size_t end = std::min(text.find_first_not_of("0123456789."), text.size());
   const std::optional<double> value = read_real(text.substr(0, end));
   const std::string unit = text.substr(end);
