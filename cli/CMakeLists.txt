@@ -2,7 +2,7 @@
 lockstep_library(
   cli
   SOURCES bench.cpp
-          bench_collectives.cpp
+          bench/collectives.cpp
           bench_compress.cpp
           bench_routes.cpp
           bench_training.cpp

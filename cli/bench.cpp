@@ -12,7 +12,7 @@
 
 #include "analysis/bench/bench_step.h"
 #include "analysis/forecast/calibration.h"
-#include "cli/bench_collectives.h"
+#include "cli/bench/collectives.h"
 #include "cli/bench_compress.h"
 #include "cli/bench_training.h"
 #include "cli/command.h"

@@ -5,7 +5,7 @@
 #include <string>
 #include <utility>
 
-#include "core/system/simulated_time.h"
+#include "core/device/simulated_time.h"
 
 namespace lockstep::comm {
 

@@ -19,7 +19,7 @@ struct ProcessTraffic {
 /// Appends a step to this rank's file, if a study has asked for it. One thread at a time.
 void log_step_traffic(int rank, std::int64_t bytes);
 /// Appends a line to the file at that path plus "time-" and the rank: the nanoseconds of a step that this
-/// thread has just waited for, in simulated time (core/system/simulated_time.h), and those of its
+/// thread has just waited for, in simulated time (core/device/simulated_time.h), and those of its
 /// computation.
 void log_simulated_step(int rank);
 /// Records, at that path plus "cycle", that the traffic repeats only after this many steps.

@@ -71,7 +71,7 @@ struct Launch {
   double link_ms = kUnknown;          ///< of a step if only the simulated link took time
   double nominal_bytes = kUnknown;    ///< of a ring, in place of those of a library's all-reduce
   double waited_ms = kUnknown;        ///< by rank 0 for other ranks, the mean over the timed steps
-  bool is_simulated = false;          ///< its times are those of core/system/simulated_time.h
+  bool is_simulated = false;          ///< its times are those of core/device/simulated_time.h
 };
 
 /// Where the ranks of a point ran, as they recorded it themselves. Counts are 0 if unknown.
@@ -190,7 +190,7 @@ struct Study {
 [[nodiscard]] Synchronisation synchronisation_of(const Study& study, const Point& point);
 /// The simulated link of a curve, as in debug.link; empty: none.
 [[nodiscard]] std::string simulated_link_of(const Study& study, const Curve& curve);
-/// Whether the launches take simulated time (core/system/simulated_time.h), as far as they have recorded it.
+/// Whether the launches take simulated time (core/device/simulated_time.h), as far as they have recorded it.
 /// That needs a config with a simulated link and simulated computation in all curves, and no earlier launches
 /// that all took real time.
 [[nodiscard]] bool uses_simulated_time(const Study& study);

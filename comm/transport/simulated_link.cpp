@@ -20,9 +20,9 @@
 #include "comm/link_text.h"
 #include "comm/mailbox.h"
 #include "comm/traffic_log.h"
+#include "core/device/simulated_time.h"
 #include "core/error.h"
 #include "core/system/launcher.h"
-#include "core/system/simulated_time.h"
 
 namespace lockstep::comm {
 namespace {
@@ -40,7 +40,7 @@ struct LinkClocks {
   };
   Ports real;
   Ports alone;      ///< in the time of ProcessTraffic::link_ns
-  Ports simulated;  ///< in that of core/system/simulated_time.h
+  Ports simulated;  ///< in that of core/device/simulated_time.h
 };
 
 std::string clocks_file(std::int64_t name) { return "/lockstep-link-" + std::to_string(name); }

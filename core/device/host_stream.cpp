@@ -11,7 +11,7 @@
 #include <vector>
 
 #include "core/device/event_state.h"
-#include "core/system/simulated_time.h"
+#include "core/device/simulated_time.h"
 #include "core/system/threads.h"
 
 namespace lockstep {

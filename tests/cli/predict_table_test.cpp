@@ -102,13 +102,15 @@ TEST_F(Flats, the_words_of_a_single_column_are_not_split) {
   EXPECT_EQ(rows[1][2] + rows[2][2], "eastwest");
 }
 
-TEST_F(Flats, a_table_imported_anew_counts_only_with_the_same_encoding) {
+TEST_F(Flats, a_table_imported_anew_is_converted_for_evaluation_but_not_for_prediction) {
   train_on_table();
   const std::string other = file("other.h5"), import = "$L data import table --target dear --output " + other;
   const std::string eval = "$L eval " + file("run") + " --set data.files=" + other;
   run("head -n 900 " + file("flats.csv") + " | sed 's/Bergen/Paris/' > " + file("other.csv"));
   run(import + " --input " + file("other.csv"));
-  expect_refused(shell(eval), 3, {"other.h5", "table.h5", "'area'", "CSV"});
+  const std::string converted = run(eval);
+  for (const char* part : {"lacks the category 'Paris' of the column 'city'", "accuracy 9"})
+    EXPECT_PRED2(holds, converted, part);
   expect_refused(shell("$L predict " + file("run") + " " + other), 3, {"other.h5", "'area'", "CSV"});
   run(import + " --input " + file("flats.csv"));
   EXPECT_PRED2(holds, run(eval), "accuracy 9");

@@ -100,7 +100,8 @@ TEST(Completion, offers_commands_options_and_recipes) {
   EXPECT_EQ(offered("lockstep train qui"), " quickstart \n");
   EXPECT_EQ(offered("lockstep bench step gpt"), " gpt2_124m gpt_fast \n");
   EXPECT_EQ(offered("lockstep train quickstart --dr"), " --dry-run \n");
-  EXPECT_EQ(offered("lockstep bench ''"), " allreduce compress network step training \n");
+  EXPECT_EQ(offered("lockstep bench ''"),
+            " allreduce allgather reducescatter broadcast alltoall compress network step training \n");
   EXPECT_EQ(offered("lockstep bench step --sus"), " --sustain \n");
   EXPECT_EQ(offered("lockstep data ''"), " import generate info \n");
   EXPECT_EQ(offered("lockstep data generate ''"), " weather noise_images noise_tokens \n");

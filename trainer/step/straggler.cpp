@@ -5,9 +5,9 @@
 #include <utility>
 
 #include "comm/traffic_log.h"
+#include "core/device/simulated_time.h"
 #include "core/random.h"
 #include "core/system/host_clock.h"
-#include "core/system/simulated_time.h"
 
 namespace lockstep::trainer {
 

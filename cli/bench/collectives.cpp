@@ -1,5 +1,5 @@
 // The options have the names and meanings of nccl-tests, so that its command lines can be pasted.
-#include "cli/bench_collectives.h"
+#include "cli/bench/collectives.h"
 
 #include <algorithm>
 #include <array>
@@ -115,7 +115,7 @@ Dtype element_type_called(const std::string& name) {
   return found != of_nccl_tests.end() ? found->second : dtype_named(name);
 }
 
-comm::AllreduceBench sweep_of(const cxxopts::ParseResult& given, CollectiveKind kind) {
+comm::AllreduceBench requested_bench(const cxxopts::ParseResult& given, CollectiveKind kind) {
   if (given["ngpus"].as<int>() != 1)
     throw Error(Fault::config, "each rank has at most one GPU, so -g must be 1",
                 "start one rank per GPU, as with --ranks gpu");
@@ -192,7 +192,7 @@ int bench_collective(Context& context, comm::BenchedCall::Kind kind) {
   const auto words = parse_bench(collective_usage(kind), context);
   if (!words) return 0;
   const cxxopts::ParseResult& given = *words;
-  comm::AllreduceBench bench = sweep_of(given, kind);
+  comm::AllreduceBench bench = requested_bench(given, kind);
   if (given.count("costs") > 0) {
     std::printf("%s", comm::cost_table(parts_given(given, "schedule")).c_str());
     return 0;
