@@ -5,6 +5,7 @@
 #include <string>
 
 #include "core/config/config_text.h"
+#include "core/config/setting_value.h"
 #include "core/config/yaml_text.h"
 #include "job/files/line_reader.h"
 #include "job/files/run_file_names.h"
