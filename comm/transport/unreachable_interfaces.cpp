@@ -124,7 +124,11 @@ void exclude_network_on_one_host() {
   const char* const selected = environment_variable(kTransports);
   // The variable replaces the exclusions of a site's file, which usually are the other four.
   const std::string excluded = selected == nullptr ? "^ofi,openib,uct,usnic" : selected;
-  if (excluded.starts_with('^')) ::setenv(kTransports, (excluded + ",tcp").c_str(), 1);
+  if (!excluded.starts_with('^')) return;
+  // Shared memory is "vader" in Open MPI 4, and "sm" in 5. Without it, the ranks need TCP.
+  const std::string names = "," + excluded.substr(1) + ",";
+  if (names.contains(",vader,") || names.contains(",sm,")) return;
+  ::setenv(kTransports, (excluded + ",tcp").c_str(), 1);
 }
 
 }  // namespace lockstep::comm

@@ -11,7 +11,8 @@ namespace lockstep::comm {
 void exclude_unreachable_interfaces();
 
 /// Call before MPI_Init. If the job has one host, it excludes Open MPI's network transports, of which TCP
-/// would listen on all interfaces. Does nothing if the user has listed the transports to use.
+/// would listen on all interfaces. Does nothing if the user has listed the transports to use, or has excluded
+/// shared memory.
 void exclude_network_on_one_host();
 
 }  // namespace lockstep::comm

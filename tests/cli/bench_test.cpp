@@ -228,6 +228,12 @@ TEST_F(Bench, what_cannot_end_well_is_refused_before_it_is_measured) {
                  {"'int8:foo=1': unknown key 'foo'"});
 }
 
+TEST_F(Bench, ranks_on_one_host_keep_tcp_if_the_user_has_excluded_shared_memory) {
+  const std::string table =
+      run("OMPI_MCA_btl=^vader,sm,ofi,openib,uct $MPI -n 2 $L bench allreduce --max 8 --schedule ring -n 1");
+  EXPECT_PRED2(holds, table, "# all-reduce: 2 ranks");
+}
+
 TEST_F(Bench, other_collectives_are_checked_and_have_the_bus_bandwidths_of_nccl_tests) {
   const std::map<std::string, double> factors{
       {"allgather", 2.0 / 3}, {"reducescatter", 2.0 / 3}, {"broadcast", 1}, {"alltoall", 2.0 / 3}};
