@@ -77,18 +77,15 @@ class Output:
 
     def print(self, text: str, brief: str = "") -> None:
         """Writes a line to the terminal and the log. A brief terminal gets `brief`, if given."""
-        is_shortened = self.is_brief and bool(brief)
-        with contextlib.suppress(OSError):
-            os.write(self.log, _line(text))
-        self._show(brief if is_shortened else text)
+        self._append(text)
+        self._show(brief if self.is_brief and brief else text)
 
     def detail(self, text: str) -> None:
         """Like print(), but a brief terminal gets the line only if it is a warning."""
         if not self.is_brief or text.startswith("warning:"):
             self.print(text)
-            return
-        with contextlib.suppress(OSError):
-            os.write(self.log, _line(text))
+        else:
+            self._append(text)
 
     def remark(self, topic: str, text: str, brief: str) -> None:
         """Like detail(), but a brief terminal gets the first line on each of its first topics."""
@@ -97,6 +94,10 @@ class Output:
         else:
             self.topics.add(topic)
             self.print(text, brief)
+
+    def _append(self, text: str) -> None:
+        with contextlib.suppress(OSError):  # a full disk must not end the training
+            os.write(self.log, _line(text))
 
     @staticmethod
     def _show(text: str) -> None:
